@@ -17,7 +17,7 @@ import trio
 from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.node import Node
 from crier.kube.model.taken_addresses import MAX_NODE_MACS
-from crier.net.host_query import probe_host
+from crier.net.host_query import query_host
 
 MAX_LOOKUPS: Final = 2
 """Limit for the unsuccessful lookups within `LOOKUP_INTERVAL` seconds.  A host can forge any number of MAC
@@ -70,8 +70,8 @@ class NodeMacs:
 
     async def _look_up(self, mac: str, interface: str, names: Mapping[Address, str]) -> None:
         with suppress(OSError):  # the host then counts as no node
-            # `probe_host` returns the addresses for which the host has replied.
-            nodes = {names[address] for address in await probe_host(interface, mac, names)}
+            # `query_host` returns the addresses for which the host has replied.
+            nodes = {names[address] for address in await query_host(interface, mac, names)}
             if len(nodes) == 1 and len(self.nodes) < MAX_NODE_MACS:  # a proxy replies for several nodes
                 self.nodes[mac] = nodes.pop()
                 self._looked_up_at.pop(mac, None)

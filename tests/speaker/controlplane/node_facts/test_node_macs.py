@@ -5,11 +5,16 @@
 reply puts the node's name into `nodes`.  No host has the MAC address `PRINTER` or the IP of the node "away".
 """
 
+import socket
+from functools import partial
+from pathlib import Path
+
 import pytest
 import trio
 
 from crier.diagnosis.checks.vip.conflicts import explain_other_host
 from crier.kube.model.node import Node
+from crier.net import arp
 from lab.host import netns, run_directory
 from speaker.controlplane.node_facts.node_macs import LOOKUP_INTERVAL, MAX_LOOKUPS, NodeMacs
 from tests.tools.waiting import wait_until
@@ -30,6 +35,9 @@ def speaker():
                 name, "link set eth0 up", "link set lo up", *(f"address add {each}" for each in addresses)
             )
         netns.ip(other, "address add 198.51.100.2/32 dev lo")
+        netns.ip(other, "link add eth1 up type veth", "address add 203.0.113.1/24 dev eth1")
+        for setting in ("forwarding", "proxy_arp"):
+            netns.inside(other, partial(Path("/proc/sys/net/ipv4/conf/all", setting).write_text, "1"))
         yield own
 
 
@@ -46,6 +54,17 @@ def test_a_node_is_recognized_on_any_of_its_networks(speaker, internal_ip):
         return macs.nodes
 
     assert wait_until(identify) == {MAC: "gpu-1"}
+
+
+@pytest.mark.netns
+def test_a_lookup_sends_no_probe_and_takes_no_proxy_for_the_node_behind_it(speaker):
+    macs, nodes = NodeMacs(), [Node(name="routed", internal_ips=("203.0.113.9",))]
+    macs.queue_lookup(MAC, 0.0)
+    arp_socket = partial(socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x0806))
+    with netns.inside(speaker, arp_socket) as capture:
+        netns.inside(speaker, lambda: trio.run(macs.run_lookups, nodes, ["eth0"]))
+        reply = arp.decode(capture.recv(100, socket.MSG_DONTWAIT))
+    assert (socket.inet_ntoa(reply.target_ip), macs.nodes) == ("192.0.2.1", {})
 
 
 async def test_forged_addresses_cause_few_queries():
