@@ -232,6 +232,17 @@ def _member_families(dataplane: DataPlaneState) -> Iterable[Family]:
         counts.update(member.state for member in dataplane.member_statuses)
         return [((state,), float(count)) for state, count in counts.items()]
 
+    def count_silences() -> Iterable[tuple[Labels, float]]:
+        silences = dataplane.health.silences if dataplane.health else {}
+        return [((node,), float(each.count)) for node, each in silences.items()]
+
+    yield Reported(
+        "crier_speaker_recent_silences",
+        "Unplanned silences from which a node has returned in the last 15 minutes, for up to 16 nodes.",
+        "gauge",
+        count_silences,
+        ("peer",),
+    )
     yield Reported(
         "crier_speaker_members", "Gossip members by state, this node included.", "gauge", by_state, ("state",)
     )

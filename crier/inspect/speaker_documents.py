@@ -30,6 +30,7 @@ import msgspec
 
 from bgp_lite.errors import Explanation
 from crier.ops.containment import Failure
+from crier.ops.silences import RecentSilences
 
 MAX_DOCUMENT: Final = 16 * 1024 * 1024
 """Largest size of a document, in bytes."""
@@ -234,6 +235,8 @@ class DataPlaneStatus(msgspec.Struct, frozen=True):
     """`--hiccup-time` in seconds; 0 if the speaker has no such flag."""
     awaited_nodes: tuple[str, ...] = ()
     """Up to 64 nodes whose VIPs this speaker takes only after `hiccup_time`, as that resets connections."""
+    silences: dict[str, RecentSilences] = {}
+    """For up to 16 nodes.  The speaker's own node is listed if the speaker has lost most peers at once."""
 
 
 class ControlPlaneStatus(msgspec.Struct, frozen=True):

@@ -45,7 +45,7 @@ from speaker.dataplane.feature import GuardedFeature
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.link_state import LinkState
-from speaker.dataplane.l2.links import Excluded, Link
+from speaker.dataplane.l2.links import Excluded, Interfaces, Link
 from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.sockets import AddressFilter
 from speaker.dataplane.ownership.effects import (
@@ -135,6 +135,7 @@ class DataPlane:
             self.bfd,
             monitor=core.self_checks.monitor,
             macs=self._macs,
+            silences=core.peers.away_nodes.silences,
             boundaries=[feature.boundary for feature in features],
         )
         self._features = features
@@ -368,15 +369,22 @@ class DataPlane:
                 self._on_responding(address, False)
             case RepeatGratuitous(address, series):
                 self.l2.schedule_gratuitous(ip_to_bytes(address), series)
-            case SendProbe(address, interfaces):  # to find another host with the address
+            case SendProbe(address, interfaces) if self._may_probe(address):  # to find another host with it
                 self.l2.probe(ip_to_bytes(address), interfaces)
-            case ResolveVip(address, interfaces):  # to see whether the VIP's successor responds
-                self.l2.resolve(ip_to_bytes(address), interfaces)
+            case SendProbe(address, interfaces) | ResolveVip(address, interfaces):
+                self._resolve_vip(address, interfaces)
             case SendSelfCheck(query):
-                if self.l2.resolve(ip_to_bytes(query.address), query.interfaces):
+                if self._resolve_vip(query.address, query.interfaces):
                     self.core.handle_self_check_sent(query, trio.current_time())
             case SetPacketFilter():
                 self._set_filter(effect)
+
+    def _may_probe(self, vip: str) -> bool:
+        """Return False if a node lists the VIP as its own address, which a probe could cost it."""
+        return vip not in self.core.desired.claimed
+
+    def _resolve_vip(self, vip: str, interfaces: Interfaces) -> bool:
+        return self.l2.resolve(ip_to_bytes(vip), interfaces, may_probe=self._may_probe(vip))
 
     def _set_filter(self, effect: SetPacketFilter) -> None:
         """Let the kernel pass only frames about VIPs, and the replies to the self-checks' controls.
@@ -419,8 +427,11 @@ class DataPlane:
         while self.core.leaves_gossip and self.ownership.awaits_preferred_successor:
             await self._performed.wait()
         async with trio.open_nursery() as nursery:
-            if self.gossip is not None and self.core.leaves_gossip:
-                nursery.start_soon(self.gossip.leave)
+            # Even a speaker without VIPs must tell its peers, or they take its stop for a crash.
+            if self.gossip is not None:
+                nursery.start_soon(
+                    self.gossip.leave if self.core.leaves_gossip else self.gossip.flush_metadata
+                )
             while self.ownership.is_responding:
                 await self._performed.wait()
 

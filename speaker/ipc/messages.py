@@ -24,9 +24,10 @@ import msgspec
 
 from bgp_lite.errors import Explanation
 from crier.ops.containment import Failure
+from crier.ops.silences import RecentSilences
 from speaker.ipc.connectivity import Connectivity
 
-PROTOCOL: Final = 21
+PROTOCOL: Final = 22
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
 MAX_FRAME: Final = 32 * 1024 * 1024
@@ -564,6 +565,7 @@ class DataPlaneHealth(_Message, frozen=True):
     failover_time: FailoverTime = FailoverTime()
     failures: tuple[Failure, ...] = ()
     """The features that have raised an exception in the data plane."""
+    silences: dict[str, RecentSilences] = {}
 
 
 class DataPlaneEvent(_Message, frozen=True):

@@ -85,6 +85,7 @@ def describe_dataplane(dataplane: DataPlaneState, pid: int) -> DataPlaneStatus:
         failover_time_in_use=health.failover_time.in_use,
         hiccup_time=health.failover_time.hiccup_time,
         awaited_nodes=health.failover_time.awaited_nodes,
+        silences=health.silences,
         gossip_problem=dataplane.members.problem if dataplane.members is not None else "",
     )
 

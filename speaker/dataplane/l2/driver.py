@@ -19,6 +19,7 @@ from typing import Final
 import trio
 
 from bgp_lite.host.addresses import source_address
+from crier.net import arp
 from crier.net.ethernet import BROADCAST, MAX_FRAME
 from crier.net.frame_counters import count_received
 from crier.ops import logs
@@ -202,26 +203,29 @@ class Layer2Driver:
         self._apply(effects)
         self._send_once(sends)
 
-    def resolve(self, address: bytes, interfaces: Interfaces, receiver: bytes = b"") -> bool:
+    def resolve(
+        self, address: bytes, interfaces: Interfaces, receiver: bytes = b"", *, may_probe: bool = False
+    ) -> bool:
         """Send an ARP request to all hosts, or to the MAC address `receiver`.  Return False if that failed.
 
         `on_used` reports the replies for a VIP, and `on_node_replied` those to a control.  Routers that do
         proxy ARP ignore probes, and port security drops them.  So the request has this node's address as its
-        sender, if the node has one in the subnet.  The kernel then learns from the reply, too.
-        """
-        is_sent = False
-        for send in self.layer2.build_requests(address, interfaces, receiver):
-            # If no normal request is possible, send the prepared ARP probe or neighbor solicitation.
-            is_requested = len(address) == IPV4 and self._request(address, send.link, receiver or BROADCAST)
-            is_sent |= is_requested or self._send_once([send])
-        return is_sent
+        sender, and the kernel learns from the reply, too.
 
-    def _request(self, address: bytes, link: Link, receiver: bytes) -> bool:
-        """Send a normal ARP request.  Return False if that was not possible."""
-        sockets = self._find_sockets(link)
-        with contextlib.suppress(Full, OSError):
-            return sockets is not None and sockets.request_from_kernel_address(address, receiver)
-        return False
+        `may_probe` allows an ARP probe if this node is not in the subnet.  Never set it for a node's address:
+        a host that is just testing its address gives it up at another's probe (RFC 5227 section 2.1.1).
+        """
+        sends = []
+        for send in self.layer2.build_requests(address, interfaces, receiver):
+            link = send.link
+            if len(address) == IPV6:
+                sends.append(send)
+            elif source := self._table.choose_arp_source(link.index, address, in_any_subnet=not may_probe):
+                request = arp.unicast_request(link.mac, source, address, receiver or BROADCAST)
+                sends.append(Transmission(link, address, (request,)))
+            elif may_probe:
+                sends.append(send)
+        return self._send_once(sends)
 
     def _send_once(self, sends: Iterable[Transmission]) -> bool:
         """Send these frames without a second attempt.  Return False if none was sent."""

@@ -258,6 +258,15 @@ class LinkTable:
             if index in self._links and not _is_link_local(seen.address) and not seen.flags & _IFA_F_DADFAILED
         }
 
+    def choose_arp_source(self, index: int, target: bytes, *, in_any_subnet: bool) -> bytes:
+        """Return an interface's IPv4 address in the subnet of `target`, or else in any; b"" for none."""
+        own = [seen for seen in self._addresses.get(index, {}).values() if len(seen.address) == 4]
+        # A request from the target itself would be a gratuitous ARP.
+        usable = [seen for seen in own if seen.address != target]
+        if in_subnet := [seen for seen in usable if _subnet(seen).contains_any([target])]:
+            return in_subnet[0].address
+        return usable[0].address if usable and in_any_subnet else b""
+
     def subnets(self, routes: Mapping[int, AbstractSet[Subnet]] = NO_ROUTES) -> dict[Subnet, tuple[str, ...]]:
         """Return the interfaces in each subnet, sorted by index.
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import socket
-import struct
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final
@@ -13,15 +11,12 @@ from typing import Final
 import trio
 from msgspec import Struct
 
-from crier.net import arp, bpf
+from crier.net import bpf
 from crier.net.ethernet import ETH_P_ARP, ETH_P_IPV6
 from speaker.dataplane.l2.groups import MulticastGroups
 from speaker.dataplane.l2.links import Link
 
-_SIOCGIFADDR: Final = 0x8915  # netdevice(7)
-_SIOCGIFNETMASK: Final = 0x891B
-_ADDRESS: Final = slice(20, 24)
-"""Position of the address in a `struct ifreq`, after name, family and port."""
+_ETHERTYPE: Final = slice(12, 14)
 _TRY_AGAIN: Final = (errno.EAGAIN, errno.ENOBUFS)
 
 
@@ -85,7 +80,8 @@ class PacketSockets:
 
     def send(self, frame: bytes) -> None:
         """Send one whole frame.  Raises Full, or OSError if the interface is down or gone."""
-        sock = self.arp or self.ndp
+        # The kernel labels a frame with its socket's protocol, which `tcpdump -i any` and tc filters read.
+        sock = self.arp if int.from_bytes(frame[_ETHERTYPE]) == ETH_P_ARP else self.ndp
         assert sock is not None
         try:
             sock.send(frame)
@@ -93,24 +89,6 @@ class PacketSockets:
             if problem.errno in _TRY_AGAIN:
                 raise Full from None
             raise
-
-    def request_from_kernel_address(self, target: bytes, mac: bytes) -> bool:
-        """Send an ARP request to `target` at `mac` with the interface's own IPv4 address, as the kernel does.
-
-        Both kernels learn each other's MAC address.  Return False if `target` is on another network.
-        Raises Full, or OSError if the interface is down, gone, or has no IPv4 address.
-        """
-        if self.arp is None:
-            return False
-        request = struct.pack("16s24x", self.link.name.encode())
-        source, mask = (
-            fcntl.ioctl(self.arp, what, request)[_ADDRESS] for what in (_SIOCGIFADDR, _SIOCGIFNETMASK)
-        )
-        # The target is in the interface's subnet if both addresses are equal under the netmask.
-        is_near = all((a ^ b) & m == 0 for a, b, m in zip(source, target, mask, strict=True))
-        if is_near:
-            self.send(arp.unicast_request(self.link.mac, source, target, mac))
-        return is_near
 
     def join(self, group: bytes) -> None:
         """Join a multicast group.  Raises OSError if that fails."""

@@ -51,11 +51,14 @@ from memberlist import Node, State
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.pinger import FIRST_PINGS, MAX_LOST_PINGS, Pinger, PingTimes, Target
+from speaker.dataplane.peers.silences import SilenceLog
 from speaker.dataplane.peers.takeover_wait import LAST_TEST_TIME, TakeoverWait
 from speaker.ipc.connectivity import Connectivity
 
 MAX_EARLY_PINGS: Final = 25
 """Largest number of pings to a node while gossip only suspects that its speaker has failed."""
+MIN_SILENT_PINGS: Final = MAX_LOST_PINGS + 2
+"""Number of such pings that a node must miss in a row to count as silent.  They take about 0.2 s."""
 MAX_PINGERS: Final = 32
 """Number of speakers that may all ping one node at the full rate.  In a larger cluster, only the stand-ins
 do.  The other speakers ping less often, so that together they send as many pings as 32 would.  A node that is
@@ -195,6 +198,7 @@ class AwayNodes:
         self._hiccups: dict[str, _Hiccup] = {}
         self.down: frozenset[str] = frozenset()
         self.hung: frozenset[str] = frozenset()
+        self.silences = SilenceLog(me)
         self._side: Connectivity | None = None
         """The result of `_count_side`, during one call of `update` or `tick`."""
 
@@ -269,6 +273,7 @@ class AwayNodes:
                 self._handle_running_speaker(node, now)
             else:
                 self._handle_lost_speaker(node, now)
+        self.silences.check_own_side(self._running_speakers, now)
         self._judge_all(sorted(self._names[_State.LOST] | self._names[_State.AWAY]), now)
 
     def forget(self, name: str) -> None:
@@ -381,6 +386,7 @@ class AwayNodes:
         due = {name: pinger for name, pinger in self._pingers.items() if now >= pinger.due_at}
         for pinger in due.values():
             pinger.count_ping(now)
+        self._log_short_silences(due.keys() & self._names[_State.SUSPECTED], now)
         self._judge_all(due, now)
         pinged = {name: pinger for name, pinger in due.items() if name in self._pingers}
         for name, pinger in pinged.items():
@@ -388,6 +394,16 @@ class AwayNodes:
             if name in self._hiccups:
                 pinger.due_at = min(pinger.due_at, self._hiccups[name].until)
         return {name: pinger.targets for name, pinger in pinged.items()}
+
+    def _log_short_silences(self, suspected: AbstractSet[str], now: float) -> None:
+        """Log the silences that gossip waits out, for example because these nodes have paused before."""
+        for name in suspected:
+            pinger = self._pingers[name]
+            if pinger.unanswered_pings <= 0 or pinger.pings > MAX_EARLY_PINGS:
+                self.silences.end(name, now)
+            elif pinger.unanswered_pings == MIN_SILENT_PINGS:
+                self.silences.begin(name, pinger.heard_at)
+                self.silences.check_own_side(self._names[_State.SUSPECTED], now)
 
     def next_deadline(self) -> float:
         return min((pinger.due_at for pinger in self._pingers.values()), default=inf)
@@ -420,6 +436,7 @@ class AwayNodes:
         self._hiccups.pop(node.name, None)
         if node.state is _State.SUSPECTED:
             return  # a watcher notices a silence before gossip does, so the pings that it has requested go on
+        self.silences.end(node.name, now)
         is_suspected = node.peer is not None and node.peer.suspected
         if is_suspected and node.state in (_State.LOST, _State.AWAY):
             self._enter(node, _State.SUSPECTED)
@@ -437,8 +454,10 @@ class AwayNodes:
         if node.state in (_State.RUNNING, _State.SUSPECTED):
             node.lost_at, node.was_lost_suddenly = now, True
             self._ping_peer(node, _State.LOST, now)
+            self.silences.begin(node.name, self._pingers[node.name].heard_at)
         if node.peer is not None and node.peer.has_announced_stop:
             node.was_lost_suddenly = False
+            self.silences.excuse(node.name)
 
     def _ping_peer(self, node: _Node, state: _State, now: float) -> None:
         """Enter a state with pings.  The replies so far count: a new start would delay a failover."""

@@ -21,7 +21,6 @@ from collections.abc import Set as AbstractSet
 from memberlist import Node
 from memberlist.failover_time import DEFAULT_FAILOVER_TIME, MAX_FAILOVER_TIME, MIN_FAILOVER_TIME, HostTiming
 from speaker.dataplane.peers import metadata as member_metadata
-from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.pinger import PingTimes
 from speaker.dataplane.peers.view import PeerView
 
@@ -52,8 +51,7 @@ class FailoverTimes:
         """Find out whether a short setting is safe."""
         if self.setting >= DEFAULT_FAILOVER_TIME:
             return
-        abilities = (view.abilities.get(name, Ability(0)) for name in view.reachable or ())
-        is_safe = all(Ability.KEEPS_CONNECTIONS in each for each in abilities)
+        is_safe = view.with_persistence >= (view.reachable or frozenset())
         self.in_use = self.setting if is_safe else DEFAULT_FAILOVER_TIME
 
     def for_member(self, member: Node) -> float | None:

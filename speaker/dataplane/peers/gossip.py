@@ -224,6 +224,12 @@ class Gossip:
         """Return the counters of gossip, or None while gossip is not open."""
         return self._member.statistics() if self._member is not None else None
 
+    async def flush_metadata(self) -> None:
+        """Send this node's metadata to all members, and wait until it has left."""
+        if self._member is not None:
+            with contextlib.suppress(Timeout):  # gossip goes on sending it
+                await self._member.update(UPDATE_TIMEOUT)
+
     async def leave(self) -> None:
         """Announce to the other members that this node leaves.  It still answers pings until `run` ends."""
         if self._member is not None:
@@ -269,7 +275,7 @@ class Gossip:
                 self._opened()
                 self._keep_joined(member)
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._send_metadata, member)
+                    nursery.start_soon(self._send_metadata)
                     nursery.start_soon(self._delegate.merge_states)
                     nursery.start_soon(self._report_joined, member)
             finally:
@@ -293,11 +299,10 @@ class Gossip:
             await self._delegate.got_list.wait()
         self._joined(True)
 
-    async def _send_metadata(self, member: Member) -> None:
+    async def _send_metadata(self) -> None:
         while True:
             await self._metadata_changed.wait()
-            with contextlib.suppress(Timeout):  # gossip goes on sending it
-                await member.update(UPDATE_TIMEOUT)
+            await self.flush_metadata()
 
     def _forward_event(self, event: Event) -> None:
         self._on_event(event)

@@ -30,6 +30,7 @@ from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.state import Owned, Responding, VipState
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
+from speaker.dataplane.peers.silences import SilenceLog
 from speaker.dataplane.reports.event_log import EventLog
 from speaker.dataplane.reports.loop_latency import LoopLatency
 from speaker.dataplane.reports.members import MemberReport, to_text
@@ -180,9 +181,10 @@ class StatusReports:
         *,
         monitor: VipMonitor,
         macs: MacTable,
+        silences: SilenceLog,
         boundaries: Sequence[Boundary] = (),
     ) -> None:
-        self._boundaries = boundaries
+        self._silences, self._boundaries = silences, boundaries
         self._own, self._ownership, self._l2, self._gossip, self._bfd = own, ownership, l2, gossip, bfd
         self._node = ownership.me
         self._member_report = MemberReport(ownership.me)
@@ -308,6 +310,7 @@ class StatusReports:
         return self._vip_report.make_changes(changed)
 
     async def _health(self) -> DataPlaneHealth:
+        silences = self._silences.summarize(trio.current_time())
         return DataPlaneHealth(
             uptime=trio.current_time() - self._started_at,
             loop_late_max=self.latency.take_worst(),
@@ -317,6 +320,7 @@ class StatusReports:
             gossip=_gossip_status(self._gossip.statistics()) if self._gossip is not None else None,
             failover_time=self._own.failover_time,
             failures=tuple(filter(None, (each.failure for each in self._boundaries))),
+            silences={to_text(name): each for name, each in silences.items()},
         )
 
 

@@ -46,11 +46,14 @@ class FakeGossip:
         self.node = self.members.get
         self.report_event = on_event
         self.report_list_of_members = lambda: joined(True)
-        self.published = metadata.MemberMetadata()
+        self.published = self.sent = metadata.MemberMetadata()
         self.has_left = False
 
     def set_metadata(self, encoded: bytes) -> None:
         self.published = metadata.decode(encoded)
+
+    async def flush_metadata(self) -> None:
+        self.sent = self.published
 
     async def leave(self) -> None:
         self.has_left = True
@@ -106,7 +109,7 @@ async def test_a_takeover_pings_the_lost_node_sends_gratuitous_arp_and_reads_the
 
 async def test_a_speaker_that_stops_stays_in_gossip_and_says_that_it_stops(plane) -> None:
     await plane.leave()
-    assert plane.gossip.published.stopping
+    assert plane.gossip.sent.stopping, "although it has no VIP to hand over"
     assert not plane.gossip.has_left
 
 
@@ -127,7 +130,7 @@ async def test_a_speaker_responds_only_when_its_bpf_program_is_ready(plane) -> N
 
 
 async def test_a_vip_gets_an_arp_request_at_once_if_a_user_asks_who_responds(plane) -> None:
-    plane.l2.resolve = lambda address, interfaces: True  # the ARP request has been sent
+    plane.l2.resolve = lambda address, interfaces, may_probe: True  # the ARP request has been sent
     plane.gossip.report_list_of_members()
     await trio.sleep(30.0)  # the next regular request is an hour away
     asked_at = trio.current_time()

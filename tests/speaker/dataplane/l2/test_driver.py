@@ -12,6 +12,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -20,11 +21,14 @@ import trio
 from scapy.layers.inet6 import ICMPv6ND_NS, IPv6
 from scapy.layers.l2 import ARP, Ether
 
-from crier.net import arp
 from crier.net import rtnetlink as netlink
+from crier.net.ethernet import ETH_P_IPV6
 from crier.net.packets import ip_to_bytes
+from crier.net.rtnetlink import AddressSeen
+from lab.host import netns
 from memberlist import Config, UserMessage
 from speaker.dataplane.dataplane import DataPlane
+from speaker.dataplane.effects import ResolveNode
 from speaker.dataplane.l2 import driver as module
 from speaker.dataplane.l2.budget import FrameBudget
 from speaker.dataplane.l2.driver import MAX_SENDS, Layer2Driver
@@ -33,13 +37,15 @@ from speaker.dataplane.l2.link_watch import LinkFollower, read_messages
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.sockets import AddressFilter, Full
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
+from speaker.dataplane.ownership.effects import ResolveVip, SendProbe
 from speaker.dataplane.ownership.messages import Records, encode
 from speaker.dataplane.ownership.record import Record, group_records
+from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.settings import DataPlaneSettings
 from tests.speaker.dataplane.on_lan import arrived
 from tests.speaker.lan import lan
 from tests.speaker.ownership_helpers import VIP, apply_state, desired_state, set_reachable
-from tests.tools.waiting import wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
 ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)
@@ -65,12 +71,6 @@ class FakeSockets:
         if self.link.name in self.errors:
             raise self.errors[self.link.name]
         self.sent.append((self.link.name, frame))
-
-    def request_from_kernel_address(self, target: bytes, mac: bytes) -> bool:
-        """Send an ARP request as the node 192.0.2.99/24.  Return False for a target outside its subnet."""
-        if is_near := target[:3] == V4[:3]:
-            self.send(arp.unicast_request(self.link.mac, ip_to_bytes("192.0.2.99"), target, mac))
-        return is_near
 
     def join(self, group: bytes) -> None:
         if "join" in self.errors:
@@ -278,19 +278,20 @@ def test_a_thousand_groups_are_joined_and_left() -> None:
         assert a.run(sys.executable, "-c", JOIN_MANY).split() == ["1000", "700", "1000", "5", "0"]
 
 
-# Sends a unicast ARP request from the node's own address, to a foreign subnet and to the client.
-GREET = """
-import socket, sys
-from speaker.dataplane.l2.links import Link
-from speaker.dataplane.l2.sockets import AddressFilter, PacketSockets
-def parse_mac(mac):
-    return bytes.fromhex(mac.replace(":", ""))
-ours, theirs, address = sys.argv[1:]
-link = Link(socket.if_nametoindex("eth0"), "eth0", parse_mac(ours), True, False, True)
-sockets = PacketSockets(link, AddressFilter())
-for target in ("198.51.100.1", address):
-    sockets.request_from_kernel_address(socket.inet_aton(target), parse_mac(theirs))
-"""
+def resolve_on(host, address, mac="", *, until=lambda: True):
+    """Let a real driver on this host send requests for an address."""
+
+    async def resolve():
+        async with trio.open_nursery() as nursery:
+            with driving(nursery) as (driver, _):
+                await nursery.start(driver.run)
+                while driver.resolve(ip_to_bytes(address), None, bytes.fromhex(mac.replace(":", ""))):
+                    if until():
+                        return True
+                    await trio.sleep(0.1)
+        return False
+
+    return netns.inside(host.namespace, lambda: trio.run(resolve))
 
 
 @pytest.mark.netns
@@ -299,12 +300,66 @@ def test_one_request_makes_both_kernels_learn_each_other() -> None:
         a.ip("neigh", "replace", client.ipv4, "dev", "eth0", "nud", "incomplete")
         client.ip("neigh", "replace", a.ipv4, "dev", "eth0", "nud", "incomplete")
         with client.packet_socket() as sock:
-            a.run(sys.executable, "-c", GREET, a.mac(), client.mac(), client.ipv4)
+            assert resolve_on(a, client.ipv4, client.mac())
             wait_until(lambda: a.mac() in client.ip("neigh", "show", a.ipv4))  # it knows us
             wait_until(lambda: client.mac() in a.ip("neigh", "show", client.ipv4))  # we know it
             requests = [frame for frame in arrived(sock) if ARP in frame and frame[ARP].op == 1]
         assert [f[ARP].psrc for f in requests if f.dst == client.mac()] == [a.ipv4], "no other request"
-        assert "198.51.100.1" not in {frame[ARP].pdst for frame in requests}, "it is not on this network"
+
+
+@pytest.mark.system
+@pytest.mark.root
+def test_a_real_network_manager_keeps_its_address_while_a_peer_asks_for_it():
+    """dhcpcd tests its address for conflicts.  The address is in the second subnet of the peer."""
+    dhcpcd = (
+        "mount -t tmpfs none /run && mount -t tmpfs none /var/lib && exec timeout 20 dhcpcd --oneshot -4 -B"
+        " --config /dev/null --script /bin/true --nodelay --noipv4ll -S ip_address=10.9.0.2/24 eth0"
+    )
+    with lan(["returning", "peer"]) as (returning, peer), ThreadPoolExecutor() as pool:
+        peer.ip("address", "add", "10.9.0.1/24", "dev", "eth0")
+        configuring = pool.submit(returning.run, "unshare", "--mount", "--uts", "sh", "-c", dhcpcd)
+        assert resolve_on(peer, "10.9.0.2", until=configuring.done)
+        configuring.result()
+        assert "10.9.0.2/24" in returning.ip("address", "show", "eth0")
+
+
+@pytest.mark.netns
+def test_a_capture_on_any_interface_shows_ndp_as_ipv6():
+    with lan(["client", "a"]) as (client, a):
+        capture = netns.inside(
+            a.namespace, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
+        )
+        with capture:
+            capture.settimeout(PATIENCE)
+            wait_until(lambda: resolve_on(a, "fd77::1234", client.mac()))
+            frames = iter(lambda: capture.recvfrom(2000), None)
+            protocol = next(where[1] for frame, where in frames if ip_to_bytes("fd77::1234") in frame)
+    assert protocol == ETH_P_IPV6
+
+
+@pytest.mark.parametrize(
+    ("effect", "own_addresses", "senders"),
+    [
+        (ResolveNode(Target(V4, b""), None), ["10.9.0.9", "192.0.2.99"], ["192.0.2.99"]),
+        (ResolveNode(Target(V4, b""), None), ["10.9.0.9"], ["10.9.0.9"]),
+        (ResolveNode(Target(V4, b""), None), [], []),
+        (SendProbe("192.0.2.7", None), ["10.9.0.9"], ["10.9.0.9"]),
+        (ResolveVip("192.0.2.7", None), [], []),
+        (SendProbe("192.0.2.8", None), ["192.0.2.99"], ["0.0.0.0"]),
+        (ResolveVip("192.0.2.8", None), ["10.9.0.9"], ["0.0.0.0"]),
+        (ResolveVip("192.0.2.8", None), ["192.0.2.8", "192.0.2.99"], ["192.0.2.99"]),  # proxy ARP needs that
+    ],
+)
+async def test_no_probe_asks_for_the_address_of_a_node(fake_sockets, effect, own_addresses, senders):
+    """A node lists the VIP 192.0.2.7 as its own address.  A probe has the sender 0.0.0.0."""
+    plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
+    plane.core.desired.claimed = ("192.0.2.7",)
+    async with trio.open_nursery() as nursery:
+        with driving(nursery, ETH0) as (plane.l2, _):
+            for address in own_addresses:
+                plane.l2._table.handle(AddressSeen(ETH0.index, ip_to_bytes(address), 0, 24))
+            plane._perform_on_lan(effect)
+    assert [Ether(frame)[ARP].psrc for _, frame in fake_sockets.sent] == senders
 
 
 async def test_an_ipv6_neighbor_is_refreshed_by_a_solicitation(fake_sockets: type[FakeSockets]) -> None:
@@ -316,18 +371,6 @@ async def test_an_ipv6_neighbor_is_refreshed_by_a_solicitation(fake_sockets: typ
             asked = Ether(frame)
             assert (name, asked.dst, asked[IPv6].src) == ("eth0", "33:33:ff:00:00:02", "fe80::1")
             assert asked[ICMPv6ND_NS].tgt == "fd77::2"
-
-
-async def test_a_query_is_a_normal_request_because_proxy_arp_ignores_probes(fake_sockets):
-    async with trio.open_nursery() as nursery:
-        with driving(nursery, ETH0) as (driver, _):
-            # `resolve` asks who has the VIP.  Only outside the node's subnets is that a probe, from 0.0.0.0.
-            for vip, sender in (("192.0.2.1", "192.0.2.99"), ("198.51.100.1", "0.0.0.0")):
-                assert driver.resolve(ip_to_bytes(vip), None)
-                ((_, frame),) = fake_sockets.sent
-                query = Ether(frame)[ARP]
-                assert (query.op, query.psrc, query.pdst) == (1, sender, vip)
-                fake_sockets.sent.clear()
 
 
 def test_without_net_raw_the_error_names_the_capability() -> None:

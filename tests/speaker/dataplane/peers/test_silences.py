@@ -1,0 +1,55 @@
+"""The speakers count a node's silences, and blame no other node.  `Cluster` simulates n0, n1 and so on."""
+
+import pytest
+
+from crier.ops.silences import SILENCE_LIFETIME
+from speaker.dataplane.peers.gossip import UPDATE_TIMEOUT
+from tests.speaker.dataplane.one_owner import Cluster
+from tests.tools.extended import extended
+
+
+def list_reports(lan, later=0.0):
+    logs = (speaker.peers.away_nodes.silences for speaker in lan.speakers.values())
+    return [report for log in logs for report in log.summarize(lan.now + later).items()]
+
+
+def count(lan, later=0.0):
+    """Return the highest count that a speaker reports for each node."""
+    return dict(sorted((node, each.count) for node, each in list_reports(lan, later)))
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seconds", [0.3, 1.0, extended(0.5), extended(8.0)])
+@pytest.mark.parametrize("size", [3, 4, 7])
+def test_each_silence_counts_once_even_if_gossip_has_learned_to_wait(seed, size, seconds):
+    lan = Cluster(size, seed=seed)
+    for _ in range(3):
+        lan.hiccup("n1", seconds)
+    assert count(lan) == {"n1": 3}
+    assert max(each.longest for _, each in list_reports(lan)) == pytest.approx(seconds, abs=0.3, rel=0.2)
+    assert count(lan, SILENCE_LIFETIME - 7) == {"n1": 1}
+    assert count(lan, SILENCE_LIFETIME) == {}
+
+
+def test_a_planned_restart_does_not_count():
+    lan = Cluster()
+    for name in list(lan.speakers):
+        lan._act(lan.speakers[name], lan.speakers[name].core.stop(lan.now))
+        lan.run(UPDATE_TIMEOUT)  # as long as the driver waits for the announcement to leave
+        lan.restart(name)
+        assert count(lan) == {}
+
+
+def test_of_two_nodes_each_names_the_other():
+    lan = Cluster(2)
+    lan.hiccup("n1")
+    assert count(lan) == {"n0": 1, "n1": 1}
+
+
+def test_a_group_that_is_cut_off_does_not_blame_the_majority():
+    lan = Cluster(5)
+    lan.partition({"n1", "n2"}, {"n0", "n3", "n4"})
+    lan.run(1.0)
+    lan.heal()
+    lan.run(5.0)
+    assert count(lan) == {"n1": 1, "n2": 1}
