@@ -62,7 +62,11 @@ class Symptom(Flag):
     """Clients fail although the nodes' own tests succeed."""
     REFUSED = auto()
     """A connection to a VIP or to a pod is refused.  No fault that only loses packets explains that."""
+    CUT_OFF = auto()
+    """A speaker has concluded from missing ARP or NDP replies that its node cannot serve a LAN."""
     VIP_UNREACHABLE = NO_ARP_REPLY | PORT_FAILS | PODS_FAIL | CLIENTS_FAIL
+    MISSING_REPLIES = SPLIT_BRAIN | NODE_SILENT | CUT_OFF | NO_ARP_REPLY | CLIENTS_FAIL
+    """What packet loss can cause.  It does not explain a port at which all connections fail."""
     NODES_MIXED_UP = SPLIT_BRAIN | NODE_SILENT | SECOND_RESPONDER | VIP_UNREACHABLE | REFUSED
     """All that can happen if two nodes have the same IP or MAC address."""
 

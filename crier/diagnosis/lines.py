@@ -28,6 +28,8 @@ from crier.version import sort_key
 MAX_INT64: Final = 2**63 - 1
 """Limit for counts of addresses.  An IPv6 pool can have more than a 64-bit integer holds."""
 
+AWAY_NOTE: Final = "its speaker is away; the node replies to pings"
+
 
 @dataclass(frozen=True, slots=True)
 class SessionLine:
@@ -109,7 +111,7 @@ class NodeLine:
         if self.hung:
             notes.append("its speaker has crashed or hangs")
         elif self.away or self.error:
-            notes.append("its speaker is away; the node serves" if self.away else self.error)
+            notes.append(AWAY_NOTE if self.away else self.error)
         return "; ".join(notes)
 
 

@@ -41,6 +41,8 @@ def _adapt(remedy: Remedy, subjects: Sequence[str], cluster: ClusterState) -> Re
         case "sysctl":
             patch = {"machine": {"sysctls": dict(each.split("=") for each in arguments)}}
             command = format_command(*talosctl, "patch", "machineconfig", "-p", json.dumps(patch))
+        case "dmesg":
+            command = format_command(*talosctl, "dmesg")
         case "timedatectl":
             words, command = "check the time servers of both", format_command(*talosctl, "time")
         case _:

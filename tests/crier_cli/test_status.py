@@ -203,7 +203,7 @@ def test_an_update_of_a_speaker_is_no_problem() -> None:
     state = replace(state, speakers=tuple(speakers))
     summary = overview(state)
     assert [(each.severity, each.text) for each in summary.problems] == [
-        ("info", "its speaker is away; the node serves its addresses")
+        ("info", "its speaker is away; the node replies to pings")
     ]
     assert [vip.health for vip in summary.vips] == ["ok"]
     explanation = explain(state, state.services["default/web"])

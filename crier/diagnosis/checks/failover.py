@@ -1,4 +1,4 @@
-"""Checks that a failover takes no longer than `--failover-time` says.
+"""Checks that a failover takes no longer than `--failover-time` says, and that no node keeps failing.
 
 The speakers detect failures by pings: a few speakers (the watchers) ping each node, and another node takes
 over its addresses if the replies stop.  Each function with `@check` is one check of `crier doctor`, and
@@ -16,11 +16,46 @@ from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, make_subjects
-from crier.ops.remedies import Remedy
-from crier.ops.text import short_list
+from crier.ops.remedies import Remedy, node_remedy
+from crier.ops.silences import SILENCE_LIFETIME
+from crier.ops.text import format_age, short_list
 
 STARTUP_GRACE_PERIOD: Final = 30.0
 """Seconds that a new speaker gets to start connection persistence, before its absence is reported."""
+MIN_SILENCES: Final = 3
+"""Number of recent silences from which a node is reported.  The alert `CrierFlapping` has the same limit."""
+
+
+@check("silences")
+def node_keeps_going_silent(survey: Survey) -> Iterator[Finding]:
+    """Report the nodes that have gone silent several times lately, even if no VIP has moved."""
+    reports = [
+        (node, silences)
+        for document in survey.cluster.speaker_reports.values()
+        for node, silences in document.dataplane.silences.items()
+        if silences.count >= MIN_SILENCES and node in survey.existing_nodes
+    ]
+    if not reports:
+        return
+    reports.sort(key=lambda report: (-report[1].count, -report[1].longest, report[0]))
+    nodes = list(dict.fromkeys(node for node, _ in reports))
+    worst_node, worst = reports[0]
+    subject = f"each went silent repeatedly, {worst_node}" if nodes[1:] else "went silent"
+    yield Finding(
+        "warning",
+        f"{subject} {worst.count} times in the last {SILENCE_LIFETIME / 60:.0f} minutes,"
+        f" for up to {worst.longest:.1f} s, most recently {format_age(worst.age)}",
+        node_remedy("look for link changes, stalls and OOM kills", worst_node, "dmesg", "-T"),
+        make_subjects("Node", *nodes),
+        grade="possible",
+        about=short_list(nodes),
+        causes=(
+            "a bad cable or switch port",
+            "a saturated link",
+            "pauses of the machine (VM snapshots, swapping)",
+            "crashes of its speaker",
+        ),
+    )
 
 
 @check("failover-time")

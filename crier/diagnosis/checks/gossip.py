@@ -18,7 +18,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final, TypeAlias
 
-from crier.diagnosis.checks.links import find_nodes_with_same_mac, leads_to_speakers
+from crier.diagnosis.checks.links import find_lossy_peers, find_nodes_with_same_mac, leads_to_speakers
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings, step_finding
 from crier.diagnosis.scales import Grade
@@ -129,7 +129,17 @@ def _select_tests(survey: Survey) -> PortTests:
     running -= {speaker.node for speaker in survey.cluster.speakers if speaker.pod.terminating}
     # Tests to and from nodes that share a MAC address fail at random.
     running -= find_nodes_with_same_mac(survey)
-    return {pair: port for pair, port in survey.gossip_tests.items() if {*pair} <= running}
+    lossy_peers = find_lossy_peers(survey)
+
+    def is_conclusive(source: str, port: PortCheck) -> bool:
+        has_timed_out = port.is_faulty and not (port.is_refused or port.other_key)
+        return not (has_timed_out and port.name in lossy_peers.get(source, ()))
+
+    return {
+        (source, target): port
+        for (source, target), port in survey.gossip_tests.items()
+        if {source, target} <= running and is_conclusive(source, port)
+    }
 
 
 def _check_protocols(survey: Survey, port_tests: PortTests, explained: Collection[Pair]) -> Iterator[Finding]:

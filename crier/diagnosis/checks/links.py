@@ -49,6 +49,16 @@ def loss(survey: Survey) -> Iterator[Finding]:
         yield _report_loss(between, [worst_tests[link] for link in unexplained], nodes)
 
 
+def find_lossy_peers(survey: Survey) -> dict[str, set[str]]:
+    """Return for some nodes the peers to which they lose packets.  A missing reply proves nothing there."""
+    peers: dict[str, set[str]] = {}
+    for link, port in _find_worst_tests(survey).items():
+        if port.lost_pings >= MIN_LOST_PINGS:
+            for node in link:
+                peers.setdefault(node, set()).update(link - {node})
+    return peers
+
+
 def _find_worst_tests(survey: Survey) -> dict[Link, PortCheck]:
     """Return for each link the test of the direction with more lost pings.  A speaker may send each reply
     twice, so a test can miss the loss on its return path.
@@ -90,7 +100,7 @@ def _report_loss(between: str, tests: list[PortCheck], nodes: list[str]) -> Find
         make_subjects("Node", *nodes),
         grade="possible",
         evidence=f"{lost} of {total} pings got no reply",
-        explains=Symptom.CLIENTS_FAIL,
+        explains=Symptom.MISSING_REPLIES,
     )
 
 

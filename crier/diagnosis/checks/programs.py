@@ -2,7 +2,7 @@
 
 The controller allocates the VIPs.  The speakers, one pod on each node, announce them, and watch each other by
 gossip.  `crier` has asked each pod for its status `document`, which is None if it has not responded.  A node
-is *away* if its speaker is down, as in a rolling update, but it still replies to ARP.
+is *away* if its speaker is down, as in a rolling update, but it still replies to pings.
 
 Say node-2 loses power.  The check `speakers` reports that it replies on no port.  That is only a `symptom`,
 so the finding has the grade `possible` instead of `seen`, and lists the usual causes.  It `explains` what
@@ -20,7 +20,7 @@ from crier.diagnosis.checks.survey import Survey, check, describe_failure
 from crier.diagnosis.checks.vip.serving_nodes import kube_proxy_fault
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.kube_proxy import kube_proxy_problem
-from crier.diagnosis.lines import NodeLine
+from crier.diagnosis.lines import AWAY_NOTE, NodeLine
 from crier.diagnosis.observer import read_kube_proxies
 from crier.diagnosis.scales import Severity
 from crier.election.cluster_state import group_by_service
@@ -40,6 +40,10 @@ UPDATE_GRACE_PERIOD: Final = 600.0
 """Seconds after the start of the newest speaker in which speakers may still have different versions."""
 MAX_LOOP_DELAY: Final = 0.5
 """Longest stall of a speaker's event loop, in seconds, that is not reported.  A stall delays a failover."""
+SLOW_WEBHOOK: Final = (
+    "an admission webhook is slow (exempt Crier's namespace, TokenReviews and SubjectAccessReviews from it)"
+)
+"""The controller's Lease passes admission, and so do the two reviews by which a pod authorizes `crier`."""
 
 
 @check("controller", ok="one controller is the leader", needs=["pods"])
@@ -91,12 +95,12 @@ def _explain_no_leader(survey: Survey) -> Finding:
     next_step = survey.advise_reading_log(first.pod.name)
     no_api = "a network policy blocks its API connections"
     if first.document:
-        causes = "another one has just ended", no_api, "it may not write its Lease"
+        causes = "another one has just ended", no_api, "it may not write its Lease", SLOW_WEBHOOK
         return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
     # If no speaker responds either, the controller may work, and the API server just cannot reach the pods.
     severity: Severity = "error" if survey.cluster.speaker_reports else "warning"
     text = f"the controller did not answer: {first.error}"
-    causes = _describe_closed_port(first.pod), no_api, "it hangs"
+    causes = _describe_closed_port(first.pod), no_api, "it hangs", SLOW_WEBHOOK
     return Finding(severity, text, next_step, grade="possible", causes=causes)
 
 
@@ -210,8 +214,8 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
 
 def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | None:
     """Return the finding for a speaker that is not ready, or that does not respond to `crier`; else None."""
-    logs, is_starting = kubectl(survey.cluster.namespace, "logs", pod.name), _is_starting(survey, pod)
-    if not pod.ready and not is_starting:
+    logs = kubectl(survey.cluster.namespace, "logs", pod.name)
+    if not pod.ready and not _is_starting(survey, pod):
         text = f"{pod.name} is not ready"
         describe = kubectl(survey.cluster.namespace, "describe", "pod", pod.name)
         next_step = Remedy("check its Events for the reason", describe)
@@ -219,22 +223,31 @@ def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | N
             text += f", after {pod.restarts} restarts"
             next_step = Remedy("check its previous log for why it exited", f"{logs} --previous")
         return Finding("error", text, next_step, grade="possible", symptom=Symptom.SPLIT_BRAIN)
-    if node.away and not node.hung:
-        return Finding("note", "its speaker is away; the node serves its addresses", grade="seen")
-    if node.responding:
-        return None
-    if is_starting and survey.cluster.speaker_reports:
-        return Finding(
-            "note", "its speaker is starting or terminating", grade="seen", symptom=Symptom.NODE_SILENT
-        )
-    return Finding(
+    return None if node.responding else _explain_silent_speaker(survey, node, pod)
+
+
+def _explain_silent_speaker(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding:
+    """Return the finding for a speaker that does not respond.  Only a planned restart is no problem."""
+    finding = Finding(
         "warning",
         f"its speaker did not answer: {node.error}",
-        Remedy("read its log", logs),
+        survey.advise_reading_log(pod.name),
         grade="possible",
-        causes=(_describe_closed_port(pod), "it hangs"),
         symptom=Symptom.NODE_SILENT,
     )
+    # Kubernetes marks all pods of a lost node as unready, so they look as if they were starting.
+    is_node_ready = node.name not in survey.cluster.nodes or survey.cluster.nodes[node.name].ready
+    if _is_starting(survey, pod) and is_node_ready and not node.hung and survey.cluster.speaker_reports:
+        text = AWAY_NOTE if node.away else "its speaker is starting or terminating"
+        return Finding("note", text, grade="seen", symptom=Symptom.NODE_SILENT)
+    if node.away or not is_node_ready:
+        return replace(
+            finding,
+            remedy=advise_checking_kubelet(node.name),
+            evidence="the node still replies to pings" if node.away else "the node is not ready",
+            causes=("the speaker has crashed", "all programs on the node hang, its pods too"),
+        )
+    return replace(finding, causes=(_describe_closed_port(pod), "it hangs", SLOW_WEBHOOK))
 
 
 @check("versions")

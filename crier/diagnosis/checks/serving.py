@@ -12,9 +12,11 @@ In a speaker's report, `cannot_serve` lists the failed tests.  A finding's `grad
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
+from crier.diagnosis.checks.links import find_lossy_peers
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.finding import Finding, Symptom, merge_findings
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.inspect.speaker_documents import CannotServe
 from crier.ops.remedies import Remedy, kubectl_edit_command, tcpdump_remedy
 from crier.ops.text import short_list
@@ -25,8 +27,9 @@ from crier.policy.other_hosts import find_other_hosts
 @check("serving", needs=["speakers"])
 def cannot_serve(survey: Survey) -> Iterator[Finding]:
     """Report the nodes that have failed their speaker's own test."""
+    lossy_peers = find_lossy_peers(survey)
     findings = (
-        (node, finding)
+        (node, replace(finding, suspects=make_subjects("Node", *sorted(lossy_peers.get(node, ())))))
         for node, document in sorted(survey.cluster.speaker_reports.items())
         for fault in document.cannot_serve
         if (finding := _explain(fault, survey.cluster.namespace)) is not None
@@ -52,6 +55,7 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
                 Remedy("check the VLAN of its port on the switch"),
                 grade="seen",
                 evidence="other nodes hear each other there",
+                symptom=Symptom.CUT_OFF,
                 explains=Symptom.NO_ARP_REPLY,
             )
         case "unheard":
@@ -65,6 +69,7 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
                     "a Wi-Fi chip drops ARP requests for other addresses",
                     "the switch drops its replies",
                 ),
+                symptom=Symptom.CUT_OFF,
                 explains=Symptom.NO_ARP_REPLY,
             )
         case "interface_missing":

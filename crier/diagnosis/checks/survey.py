@@ -28,12 +28,13 @@ class Survey:
 
     def __init__(self, cluster: ClusterState) -> None:
         self.cluster = cluster
-        existing = {*cluster.nodes, *(speaker.node for speaker in cluster.speakers)}
+        self.existing_nodes = {*cluster.nodes, *(speaker.node for speaker in cluster.speakers)}
+        """Gossip also remembers deleted nodes, whose addresses may be in use again."""
         self.gossip_tests = {
             (node, port.name): port
             for node, host in cluster.host_reports.items()
             for port in host.gossip
-            if port.name in existing  # gossip remembers a deleted node, whose address may be in use again
+            if port.name in self.existing_nodes
         }
         """Each speaker's test of another speaker's gossip port, by the testing node and the tested node."""
         self.pool_index = build_pool_index(cluster)

@@ -9,9 +9,13 @@ speaker adds to the timeout of each node whose replies were late.  `overview` is
 from dataclasses import replace
 from typing import Any
 
+import pytest
+
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import DataPlaneStatus, KeepingStatus, SpeakerMember
+from crier.kube.model.timestamps import format_time
+from crier.ops.silences import RecentSilences
 from tests.crier_cli.builders import NODES, change_documents, cluster
 
 
@@ -72,9 +76,45 @@ def test_the_timeout_of_a_node_includes_that_wait() -> None:
     assert [node.failure_timeout_ms for node in overview(state).nodes] == [56, 2000, 56]
 
 
-def test_a_hung_node_is_not_said_to_serve() -> None:
-    hung = SpeakerMember(NODES[0], away=True, hung=True)
+def test_a_node_that_keeps_going_silent_is_a_warning():
+    silences = {
+        NODES[0]: RecentSilences(2, 9.0),
+        NODES[1]: RecentSilences(5, 1.04, 7),
+        "gone": RecentSilences(9),
+    }
+    (warning,) = overview(with_speakers(silences=silences)).problems
+    assert (warning.severity, warning.about) == ("warning", NODES[1])
+    assert "5 times in the last 15 minutes, for up to 1.0 s, most recently 7 s ago" in warning.text
+    assert "cable" in warning.text
+
+
+@pytest.mark.parametrize(
+    ("is_pod_ready", "is_node_ready", "is_hung", "severity"),
+    [
+        (False, True, False, "info"),
+        (False, True, True, "warning"),
+        (False, False, False, "warning"),
+        (True, True, False, "warning"),
+    ],
+)
+def test_only_a_planned_restart_excuses_a_silent_speaker(is_pod_ready, is_node_ready, is_hung, severity):
+    away = SpeakerMember(NODES[0], away=True, hung=is_hung)
     others = (SpeakerMember(name, state="alive", reachable=True) for name in NODES[1:])
-    summary = overview(change_documents(cluster(), members=(hung, *others)))
-    assert "hangs" in summary.nodes[0].note
-    assert not any("the node serves" in problem.text for problem in summary.problems)
+    state = change_documents(cluster(), members=(away, *others))
+    silent, *answering = state.speakers
+    silent = replace(
+        silent, document=None, pod=replace(silent.pod, ready=is_pod_ready, changed=format_time(state.read_at))
+    )
+    nodes = {**state.nodes, NODES[0]: replace(state.nodes[NODES[0]], ready=is_node_ready)}
+    summary = overview(replace(state, speakers=(silent, *answering), nodes=nodes))
+    (problem,) = (each for each in summary.problems if each.check == "speakers")
+    assert problem.severity == severity
+    assert "replies to pings" in problem.text
+    assert ("hangs" in summary.nodes[0].note) == is_hung
+
+
+def test_a_slow_webhook_is_a_possible_cause_if_no_pod_answers():
+    state = cluster(silent=NODES)
+    state = replace(state, controllers=tuple(replace(each, document=None) for each in state.controllers))
+    naming_it = {each.check for each in overview(state).problems if "admission webhook" in each.text}
+    assert naming_it == {"controller", "speakers"}

@@ -22,13 +22,21 @@ from crier.diagnosis.overview import overview
 from crier.inspect.cluster import Speaker
 from crier.inspect.speaker_documents import (
     BalancingStatus,
+    CannotServe,
     KeepingStatus,
     KernelRoute,
     PortCheck,
     SpeakerBgpSession,
     SpeakerInterface,
 )
-from tests.crier.diagnosis.builders import MAC, OTHER_MAC, cloned_nodes, with_host, with_packet_loss
+from tests.crier.diagnosis.builders import (
+    MAC,
+    OTHER_MAC,
+    cloned_nodes,
+    with_gossip_ports,
+    with_host,
+    with_packet_loss,
+)
 from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.builders import NODES, change_documents, cluster, pod
 
@@ -42,6 +50,22 @@ def test_loss_is_blamed_on_a_node_only_if_the_others_have_none() -> None:
         (finding,) = problems(with_packet_loss(cluster(), *nodes))
         assert finding.text == f"20% of the packets between {between} get lost"
         assert finding.subject_names("Node") == subjects
+
+
+def test_loss_explains_the_missing_replies_on_its_link_and_no_others():
+    lossy = {("iris1", "iris2"): {"pings": 20, "lost_pings": 9}}
+    for fault in ({"tcp": "no answer"}, {"udp": "no answer"}, {"lost_size": 1500}):
+        (finding,) = problems(with_gossip_ports(cluster(), lossy | {("iris2", "iris1"): fault}))
+        assert finding.check == "loss"
+        assert len(problems(with_gossip_ports(cluster(), lossy | {("iris2", "iris3"): fault}))) == 2
+
+
+def test_a_bad_cable_is_not_blamed_on_the_vlan_of_a_healthy_node():
+    cut_off = (CannotServe("cut_off", "", interfaces=("eth0",)),)
+    state = change_documents(cluster(), cannot_serve=lambda node: cut_off * (node == "iris1"))
+    assert "VLAN" in str(problems(state)[0].remedy)
+    (finding,) = problems(with_packet_loss(state, "iris2"))
+    assert (finding.check, finding.subject_names("Node")) == ("loss", ("iris2",))
 
 
 def test_a_single_lost_packet_is_no_problem() -> None:
