@@ -6,6 +6,7 @@
     recent_addresses.py   keeps a second drill off the first one's address
     backend.py            the server in the pods
     client.py             the process that probes; `observations.py` evaluates its probes
+    loss.py               tells steady loss from outages
     steps.py              runs a move, the power-off and the return
     verdict.py            judges each step
     view.py, report.py    show the progress and the result; `frames.py` adds ARP and NDP

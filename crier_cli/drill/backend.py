@@ -26,6 +26,9 @@ def echo(connection: socket.socket) -> bool:
 
 
 def serve(listener: socket.socket, node: str) -> None:
+    # Each probe whose RST is lost would keep a file descriptor.  Connections inherit these options.
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 5)
     selector = selectors.DefaultSelector()
     selector.register(listener, selectors.EVENT_READ)
     while True:

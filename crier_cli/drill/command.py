@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 from dataclasses import replace
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Final
@@ -33,7 +34,7 @@ from crier_cli.drill.service import DrillService, allocate, find_address
 from crier_cli.drill.steps import FAILOVER_TIMEOUT, Steps
 from crier_cli.drill.verdict import Drilled, Judge
 from crier_cli.drill.view import View
-from crier_cli.verify.command import SIGNALS
+from crier_cli.verify.command import SIGNALS, add_pull_secrets_flag
 from crier_cli.verify.objects import LIFETIME
 from crier_cli.verify.stage import Stage
 from crier_cli.why.client_location import Machine, find_location
@@ -77,6 +78,7 @@ def main(argv: list[str]) -> int:
         metavar="DIR",
         help="where the report goes; default: drill-report",
     )
+    add_pull_secrets_flag(flags)
     options = flags.parse_args(argv)
     _check_options(flags, options)
     return run_subcommand(options, flags.prog, run)
@@ -119,7 +121,8 @@ class Drill:
     def __init__(self, command: Command) -> None:
         self._command, self._options = command, command.options
         waits = 2 * self._options.wait + FAILOVER_TIMEOUT if self._options.power_off else 0
-        self._stage = Stage(command.api, command.say, lifetime=LIFETIME + int(waits))
+        self._say = partial(command.out.say, wrap=True)
+        self._stage = Stage(command.api, self._say, lifetime=LIFETIME + int(waits))
         self.result: Drilled | None = None
 
     async def run(self) -> None:
@@ -178,7 +181,7 @@ class Drill:
         return location
 
     async def _measure(self, steps: Steps, service: DrillService, cluster: ClusterState, pool: str) -> None:
-        self._command.say(f"Testing {service.address} of pool {pool}, from {steps.judge.location.source}.")
+        self._say(f"Testing {service.address} of pool {pool}, from {steps.judge.location.source}.")
         view = View(self._command.out, steps)
         try:
             if not steps.plan.is_routed:
@@ -201,6 +204,6 @@ class Drill:
         try:
             files = report.write(directory, result, steps)
         except OSError as problem:
-            self._command.say(f"cannot write the report to {directory}: {problem.strerror}")
+            self._say(f"cannot write the report to {directory}: {problem.strerror}")
         else:
-            self._command.say(f"The report is in {directory}: {', '.join(files)}")
+            self._say(f"The report is in {directory}: {', '.join(files)}")

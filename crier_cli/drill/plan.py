@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from crier.diagnosis.diagnose import diagnose
 from crier.election.cluster_state import Configuration
 from crier.election.owner import split_into_tiers
 from crier.inspect.cluster import ClusterState
@@ -140,13 +141,20 @@ def _rank_usable_nodes(
     usable = sorted(cluster.nodes.keys() - reasons.keys())
     if len(usable) < 2:
         listed = short_list(f"{node}: {why}" for node, why in sorted(reasons.items()))
-        raise CliError(Exit.WRONG, f"a drill needs two nodes that can announce the address ({listed})")
+        text = f"a drill needs two nodes that can announce the address ({listed})"
+        raise CliError(Exit.WRONG, f"{text}; {describe_worst_problem(cluster)}")
     uncordoned = [node for node in usable if not cluster.nodes[node].cordoned]
     vip_counts = Counter(election.owners.values())
     return sorted(
         uncordoned if len(uncordoned) > 1 else usable,
         key=lambda node: (CONTROL_PLANE_LABEL in cluster.nodes[node].labels, vip_counts[node]),
     )
+
+
+def describe_worst_problem(cluster: ClusterState) -> str:
+    """Return the first problem of the cluster with its remedy, as the likely reason why no drill can run."""
+    problem = next((each for each in diagnose(cluster) if each.is_problem), None)
+    return f"`crier doctor` finds: {problem}; {problem.remedy}" if problem else "run `crier doctor`"
 
 
 def describe_duties(cluster: ClusterState, node: str, test_service: str) -> list[str]:

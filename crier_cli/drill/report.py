@@ -8,8 +8,10 @@ from pathlib import Path
 from typing import Final
 
 from crier.inspect.cluster import ClusterState
+from crier.kube.model.pool import read_pools
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy
+from crier.ops.text import short_list
 from crier_cli.common.command import Command, build_document
 from crier_cli.common.output import Styled, Table
 from crier_cli.common.tables import colour_state
@@ -36,13 +38,26 @@ def build(steps: Steps, cluster: ClusterState, pool: str) -> Drilled:
         passed=steps.is_complete and not any(step.problem for step in steps.finished),
         verdict=verdict,
         remedy=remedy,
-        notes=tuple(_list_notes(steps, cluster)),
+        notes=(*_list_untested(steps, cluster), *_list_notes(steps, cluster)),
     )
 
 
+def _list_untested(steps: Steps, cluster: ClusterState) -> Iterator[str]:
+    """Name the nodes and the IP family about which the result says nothing.  The start is no move."""
+    kind = "power-off" if steps.plan.is_routed else "move"
+    tested = {step.node for step in steps.finished if step.kind == kind and step.outage_ms is not None}
+    if nodes := sorted(cluster.nodes.keys() - tested):
+        yield f"not tested: {short_list(nodes, 10)} got no {kind}; choose nodes with --node"
+    version, advice = (4, "omit --ipv6") if ":" in steps.judge.address else (6, "add --ipv6")
+    pools, _ = read_pools(cluster.pools.values())
+    if any(version in pool.versions for pool in pools):
+        yield f"not tested: IPv{version} got no {kind}; {advice}"
+
+
 def _list_notes(steps: Steps, cluster: ClusterState) -> Iterator[str]:
-    if len(steps.plan.nodes) < len(cluster.nodes):
-        yield f"{len(steps.plan.nodes)} of {len(cluster.nodes)} nodes took part; --node chooses others"
+    if any(loss.rate for loss in steps.losses.values()):
+        rates = ", ".join(f"{loss} through {node}" for node, loss in steps.losses.items())
+        yield f"steady loss of new connections, which counts as no outage: {rates}"
     if any(
         step.kind == "power-off" and step.connections_kept < step.connections_open for step in steps.finished
     ):

@@ -27,7 +27,7 @@ from crier_cli.common.cluster import fetch_from_speakers, read_cluster
 from crier_cli.common.command import CliError, Command, Exit
 from crier_cli.drain.steps import read_owners
 from crier_cli.drill import objects, recent_addresses
-from crier_cli.drill.plan import Plan
+from crier_cli.drill.plan import Plan, describe_worst_problem
 from crier_cli.verify.objects import BACKEND, Target
 from crier_cli.verify.stage import MAX_LOG, POLL_INTERVAL, Stage
 from crier_cli.why.command import explain
@@ -62,7 +62,7 @@ async def allocate(command: Command, stage: Stage, target: Target, lb_class: str
     placeholders: dict[str, float] = {}
     for number in itertools.count(1):
         name = f"drill-{number}"
-        await command.api.create(SERVICES, objects.service(name, target, lb_class), namespace=stage.name)
+        await stage.create_object(SERVICES, objects.service(name, target, lb_class))
         service = await _wait_for_address(command, stage, name)
         if find_address(service) not in resting.keys() - {""} or number > len(resting):
             break
@@ -92,11 +92,11 @@ async def _wait_for_address(command: Command, stage: Stage, name: str) -> Servic
 
 
 async def _explain(command: Command, service: Service) -> str:
-    """Return the first fault that `crier why` finds, with its remedy."""
-    cluster = await read_cluster(command, ReadOptions(why=True, why_only=service.key))
+    """Return the first fault that `crier why` finds, or else `crier doctor`, with its remedy."""
+    cluster = await read_cluster(command, ReadOptions(host=True, why=True, why_only=service.key))
     explanation = explain(cluster, cluster.services.get(service.key, service))
     faults = (f"{step.text}; {explanation.fix.words}" for step in explanation.steps if step.state == "fail")
-    return next(faults, "run `crier doctor`")
+    return next(faults, "") or describe_worst_problem(cluster)
 
 
 class DrillService:
@@ -114,6 +114,8 @@ class DrillService:
 
     async def start_pods(self) -> None:
         """Start a server on each node of the plan, and wait until all are ready.  Raises CliError."""
+        speaker, may_copy = self.speakers[self._plan.nodes[0]], self._command.options.copy_pull_secrets
+        await self._stage.use_pull_secrets(self._command.namespace, speaker.pod.name, may_copy=may_copy)
         await self._stage.admit_connections()
         for node, name in self._pods.items():
             image = self.speakers[node].pod.image

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from crier.inspect.local_probe import ClientLocation
+from crier_cli.drill.loss import HEAVY_LOSS, Loss
 from crier_cli.measuring.picture import duration
 
 MAX_FOLLOW_MS: Final = 1000.0
@@ -15,6 +16,7 @@ MAX_FAILOVER_MS: Final = 2000.0
 """The worst case with the default --failover-time (docs/internals/ownership.md)."""
 GUIDE: Final = "docs/guides/drill.md"
 ASK_DOCTOR: Final = "run `crier doctor` and `crier events`"
+UNLESS_OFFLINE: Final = "; but if this machine was offline meanwhile, repeat the drill"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,7 +28,7 @@ class DrillStep:
     event: str
     """The same in words."""
     node: str
-    """The node that got the address, lost its power or returned."""
+    """The node that got the address, lost its power or returned; "" for the start with BGP."""
     at_s: float = 0.0
     """Seconds from the first probe to the event; for a move without `followed_ms`, to its request."""
     entry_nodes: tuple[str, ...] = ()
@@ -36,7 +38,7 @@ class DrillStep:
     followed_ms: float | None = None
     """The same from the node's announcement, so without the API's delay; null also if its log is unread."""
     outage_ms: float | None = None
-    """Time for which new connections failed; null if the step has not happened."""
+    """Time for which new connections failed, beyond the steady loss; null if the step has not happened."""
     probes_sent: int = 0
     """Number of new connections that were tried."""
     probes_lost: int = 0
@@ -66,7 +68,7 @@ class DrillStep:
             parts.append(f"entered after {duration(self.followed_ms)}")
         elif self.entered_ms is not None:
             parts.append(f"entered within {duration(self.entered_ms)}")
-        elif self.kind in ("start", "move"):
+        elif self.kind in ("start", "move") and self.node:
             parts.append("never entered")
         parts.append(f"{duration(self.outage_ms)} outage" if self.outage_ms else "no outage")
         if self.connections_open:
@@ -133,7 +135,8 @@ class Judge:
             return self._blame_cache(step, f"still sends to {others} after {stale_ms / 1000:.0f} s")
         if step.entered_ms is None or (step.outage_ms or 0) > MAX_FOLLOW_MS:
             problem = f"connections failed for {duration(step.outage_ms or 0)} after the move to {step.node}"
-            return step.fail(problem, "check its kube-proxy, its firewall and its route back to this machine")
+            remedy = "check its kube-proxy, its firewall and its route back to this machine"
+            return step.fail(problem, remedy + UNLESS_OFFLINE)
         delay_ms = stale_ms if step.followed_ms is None else step.followed_ms
         if delay_ms > MAX_FOLLOW_MS:
             return self._blame_cache(step, f"followed the move only after {duration(delay_ms)}")
@@ -161,12 +164,16 @@ class Judge:
 
     def judge_power_off(self, step: DrillStep) -> DrillStep:
         """Judge a failover.  A dead node takes its connections with it, so their loss is no problem."""
+        if not step.outage_ms and step.precision_ms > MAX_FOLLOW_MS:
+            problem = f"this machine paused for {duration(step.precision_ms)}, so no failover was measured"
+            return step.fail(problem, "keep it awake, and repeat the drill")
         if not step.outage_ms:
             return step.fail(
                 f"the address left {step.node} without any loss, so that was a handover and no failover",
                 "cut the power or the cable; do not drain the node or shut it down",
             )
         remedy = "use BFD or failover by gossip (docs/guides/bgp.md)" if self.is_routed else ASK_DOCTOR
+        remedy += UNLESS_OFFLINE
         if not step.entry_nodes or step.node in step.entry_nodes:
             return step.fail(f"no node took over from {step.node} in {duration(step.outage_ms)}", remedy)
         if step.outage_ms > max(MAX_FAILOVER_MS, 2 * 1000 * self.failover_time) + 1000 * self.hiccup_time:
@@ -175,10 +182,26 @@ class Judge:
 
     def judge_return(self, step: DrillStep) -> DrillStep:
         if step.outage_ms and step.outage_ms > MAX_FOLLOW_MS:
-            return step.fail(
-                f"the return of {step.node} caused {duration(step.outage_ms)} of outage", ASK_DOCTOR
-            )
+            problem = f"the return of {step.node} caused {duration(step.outage_ms)} of outage"
+            return step.fail(problem, ASK_DOCTOR + UNLESS_OFFLINE)
         return self._judge_connections(step)
+
+
+def judge_loss(step: DrillStep, losses: Mapping[str, Loss]) -> DrillStep:
+    """Judge the steady loss through each entry node so far.  It explains any other problem of the step."""
+    worst = max(losses, key=lambda node: losses[node].rate)
+    for other, loss in losses.items():
+        if losses[worst].clearly_exceeds(loss):
+            return step.fail(
+                f"{losses[worst]} of new connections fail through {worst}, but {loss} through {other}",
+                f"check the cable, the switch port and the firewall of {worst}, and run `crier doctor`",
+            )
+    if losses[worst].rate > HEAVY_LOSS:
+        return step.fail(
+            f"{losses[worst]} of new connections fail while nothing moves: too much loss for a drill",
+            "use a wired client; if the loss stays, look for a rate limit, or a dead link in a bond or ECMP",
+        )
+    return step
 
 
 def conclude(steps: Sequence[DrillStep], *, is_complete: bool) -> tuple[str, str]:

@@ -42,14 +42,14 @@ class View:
     def say(self, text: str) -> None:
         """Print a line that stays above the picture."""
         self._print_finished_steps()
-        self._out.say(text)
+        self._out.say(text, wrap=True)
 
     def _update(self, *, end: bool = False) -> None:
         steps = self._steps
         self._print_finished_steps()
         if steps.instruction not in ("", self._printed_instruction):
-            self._printed_instruction = steps.instruction
-            self._out.say(Styled(steps.instruction, "bold yellow"), "  Ctrl-C ends the drill.")
+            self._out.say(Styled(steps.instruction, "bold yellow"), "  Ctrl-C ends the drill.", wrap=True)
+        self._printed_instruction = steps.instruction
         if self._out.can_redraw and steps.observations.last_entry:
             width, height = self._out.terminal_width or 0, shutil.get_terminal_size().lines - 3
             lines = picture.draw([make_panel(steps)], width, height, end=end)
@@ -59,9 +59,9 @@ class View:
         """Print each new step with its frames, unless the picture has all there is to say."""
         for step in self._steps.finished[self._printed_steps :]:
             if step.frames or not self._out.can_redraw:
-                self._out.say(f"{step.event}: {step.describe()}")
+                self._out.say(f"{step.event}: {step.describe()}", wrap=True)
             for line in step.frames:
-                self._out.say(Styled(line, "dim"))
+                self._out.say(Styled(line, "dim"), wrap=True)
         self._printed_steps = len(self._steps.finished)
 
 

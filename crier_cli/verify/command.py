@@ -23,13 +23,13 @@ from crier.inspect.reader import ReadOptions
 from crier.kube.errors import Forbidden
 from crier.ops.lifecycle import find_signals, stop_on_signal
 from crier_cli.common.cluster import read_cluster
-from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.command import CliError, Command, Exit, Parser, run_subcommand, subcommand_parser
 from crier_cli.common.progress import waiting_for
 from crier_cli.doctor import Check, Report, count_states, print_checks
 from crier_cli.drain.routes import read_announcements
 from crier_cli.verify import failover, findings, objects
 from crier_cli.verify.findings import CheckedVip
-from crier_cli.verify.stage import Stage
+from crier_cli.verify.stage import Refused, Stage
 from crier_cli.why.command import explain
 
 EPILOG: Final = """\
@@ -65,7 +65,13 @@ def main(argv: list[str]) -> int:
     flags.add_argument(
         "--bgp", action="store_true", help="also compare the routes that BGP peers received with the plan"
     )
+    add_pull_secrets_flag(flags)
     return run_subcommand(flags.parse_args(argv), flags.prog, run)
+
+
+def add_pull_secrets_flag(flags: Parser) -> None:
+    text = "copy the speakers' imagePullSecrets into the test's namespace"
+    flags.add_argument("--copy-pull-secrets", action="store_true", help=text)
 
 
 async def run(command: Command) -> Exit:
@@ -108,32 +114,46 @@ class Verifier:
                 with waiting_for("the removal of the test's namespace"):
                     await stage.remove()
 
+    @property
+    def _has_failed(self) -> bool:
+        return any(check.state == "fail" for check in self.checks)
+
     async def _run(self, stage: Stage, cluster: ClusterState) -> None:
+        options = self.command.options
         self.checks += findings.check_speakers(cluster)
-        targets, checks = objects.choose_targets(cluster, self.command.options.pool)
+        targets, checks = objects.choose_targets(cluster, options.pool)
         self.checks += checks
-        responding = (speaker for speaker in cluster.speakers if speaker.document)
-        images = {speaker.node: speaker.pod.image for speaker in responding if speaker.pod.image}
-        # `checks` has the reason already: there is no pool to test, or no speaker that works.
-        if not targets or not images:
+        speakers = [speaker for speaker in cluster.speakers if speaker.document and speaker.pod.image]
+        if not targets or not speakers:
+            if not self._has_failed:
+                self.checks += findings.check_coverage([], options.pool)
             return
-        await stage.create()
-        # The API refuses a Service of an address family that the cluster lacks.
+        try:
+            await stage.create()
+        except Refused as refusal:
+            await stage.create(privileged=False)
+            self.command.say(f"the test runs without privileges, because {refusal}")
         targets, refused = await stage.create_services(targets, cluster.speaker_flag("lb-class"))
         self.checks += [step_finding(StepName.ADDRESS, "skipped", text) for text in refused]
+        self.checks += findings.check_coverage(targets, options.pool)
+        if not targets:
+            return
         with waiting_for("the addresses of the test's Services"):
             vips = await stage.wait_for_addresses(targets, ADDRESS_TIMEOUT)
         assigned = [vip for vip in vips if vip.address]
         if assigned:
-            nodes = dict(list(images.items())[: objects.MAX_CLIENTS])
+            nodes = {speaker.node: speaker.pod.image for speaker in speakers[: objects.MAX_CLIENTS]}
+            await stage.use_pull_secrets(
+                self.command.namespace, speakers[0].pod.name, may_copy=options.copy_pull_secrets
+            )
             await stage.start_pods(nodes, tuple(vip.address for vip in assigned))
         with waiting_for("the test's pods to start and connect"):
             self.checks += await self._check_until_ok(stage, vips)
-        if self.command.options.failover:
+        if options.failover:
             self.checks.append(await self._check_failover(stage, vips))
 
     async def _check_failover(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> Finding:
-        if any(check.state == "fail" for check in self.checks):
+        if self._has_failed:
             text = "no speaker was restarted, because other checks fail"
             return step_finding(StepName.FAILOVER, "skipped", text)
         return await failover.restart_owner(self.command, stage, vips)

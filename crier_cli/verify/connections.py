@@ -13,6 +13,8 @@ from crier_cli.verify.client import PORT
 
 CONNECTION_COUNT: Final = 20
 OPEN_TIMEOUT: Final = 2.0
+ATTEMPT_TIMEOUT: Final = 0.8
+"""Seconds until a new connection replaces one whose handshake was lost, because TCP would back off."""
 SEND_INTERVAL: Final = 0.2
 ECHO_TIMEOUT: Final = 8.0
 """Seconds after which a stalled connection no longer counts as working.  TCP has tried five more times."""
@@ -43,10 +45,12 @@ class Connections:
             suppress(OSError, trio.BrokenResourceError),
         ):
             while len(servers) < CONNECTION_COUNT:
-                stream = await trio.open_tcp_stream(self._address, PORT)
-                unused.callback(stream.socket.close)
-                servers[stream] = self._identify(await stream.receive_some(MAX_GREETING))
-                if not servers[stream]:
+                with trio.move_on_after(ATTEMPT_TIMEOUT), ExitStack() as attempt:
+                    stream = await trio.open_tcp_stream(self._address, PORT)
+                    attempt.callback(stream.socket.close)
+                    servers[stream] = self._identify(await stream.receive_some(MAX_GREETING))
+                    unused.push(attempt.pop_all())
+                if not all(servers.values()):
                     return
             unused.pop_all()
             self.opened = len(servers)

@@ -90,6 +90,8 @@ async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Spe
     if gap > LONG_GAP or ended:
         next_step = Remedy("see whether the address has moved, and why", format_command("crier", "events"))
         return step_finding(StepName.FAILOVER, "warning", text, next_step, grade="possible")
+    if not node and not connections.opened:
+        return step_finding(StepName.FAILOVER, "skipped", text)
     return step_finding(StepName.FAILOVER, "ok", text)
 
 

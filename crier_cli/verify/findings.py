@@ -88,6 +88,15 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
     yield from (each for each in balancing.run(survey) if each.is_problem)
 
 
+def check_coverage(tested: Sequence[Target], named_pools: Iterable[str]) -> Iterator[Finding]:
+    """Fail a run that has no Service at all, or none in a pool that --pool names."""
+    missing = sorted(set(named_pools) - {target.pool for target in tested})
+    if missing or not tested:
+        text = f"no address of pool {short_list(missing)} was tested" if missing else "no address was tested"
+        advice = "see the skipped checks; a policy must exempt the namespaces crier-verify-*"
+        yield step_finding(StepName.ADDRESS, "error", text, Remedy(advice), grade="seen")
+
+
 def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Finding:
     """Check that a test Service has got its VIP."""
     if vip.address:

@@ -81,7 +81,8 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
         # ({}), or the Service's labels.
         if each.allocation and each.allocation.why_not_allowed(NAMESPACE_PREFIX, {}, LABELS):
             text = f"pool {each.name} is not tested: its serviceAllocation excludes the test's Service"
-            checks.append(step_finding(StepName.POOLS, "skipped", text))
+            way_out = "to test its LAN, add a small pool there with autoAssign: false, and advertise it"
+            checks.append(step_finding(StepName.POOLS, "skipped", f"{text}; {way_out}"))
             continue
         families = sorted(f"IPv{version}" for version in each.versions)
         targets += [Target(each.name, family) for family in families]
@@ -112,10 +113,10 @@ def choose_name() -> str:
     return NAMESPACE_PREFIX + "".join(random.choices(LETTERS, k=5))
 
 
-def is_left_over(created: str | None, now: float, lifetime: str | None = None) -> bool:
+def is_left_over(created: str | None, now: str | None, lifetime: str | None = None) -> bool:
     """Return whether a test namespace is so old that its run has ended; False if its age is unknown."""
     try:
-        return now - parse_time(created or "") >= int(lifetime or LIFETIME)
+        return parse_time(now or "") - parse_time(created or "") >= int(lifetime or LIFETIME)
     except (ValueError, OverflowError):
         return False
 
@@ -154,6 +155,12 @@ def network_policy() -> dict[str, Any]:
     spec = {"podSelector": {"matchLabels": {"app": BACKEND}}, "ingress": [{"ports": [port]}]}
     metadata = {"name": BACKEND, "labels": LABELS}
     return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": spec}
+
+
+def pull_secret(name: str, original: dict[str, Any]) -> dict[str, Any]:
+    """Return a copy of a Secret without its metadata, by which other controllers would claim it."""
+    content = {key: original.get(key) for key in ("type", "data")}
+    return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "labels": LABELS}, **content}
 
 
 def backend_pod(node: str, image: str) -> dict[str, Any]:

@@ -9,18 +9,18 @@ node, which connects to the Services' VIPs.  `objects.py` builds these objects. 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any, Final
 
 import trio
 
 from crier.kube.client import Api, decode_document
-from crier.kube.errors import ApiError, Forbidden, Invalid, NotFound, Unavailable
+from crier.kube.errors import ApiError, Forbidden, NotFound, TooManyRequests, Unavailable
 from crier.kube.model.service import Service
 from crier.kube.model.wire import decode_meta
-from crier.kube.resources import NAMESPACES, NETWORK_POLICIES, PODS, SERVICES, Resource
+from crier.kube.resources import NAMESPACES, NETWORK_POLICIES, PODS, SECRETS, SERVICES, Resource
+from crier_cli.common.command import CliError, Exit
 from crier_cli.verify import objects
 from crier_cli.verify.findings import CheckedVip, Client
 from crier_cli.verify.objects import BACKEND, LABELS, MANAGED_BY, Target
@@ -31,6 +31,17 @@ ACCOUNT_TIMEOUT: Final = 10.0
 """Seconds until a new namespace has its service account, which every pod needs."""
 REMOVE_TIMEOUT: Final = 30.0
 MAX_LOG: Final = 1 << 20
+PULL_ERRORS: Final = ("ErrImagePull", "ImagePullBackOff")
+PULL_SECRET_TYPES: Final = ("kubernetes.io/dockerconfigjson", "kubernetes.io/dockercfg")
+
+
+class Refused(CliError):
+    """The API has refused an object.  The HTTP status does not say why, because a policy chooses its own."""
+
+    def __init__(self, resource: Resource, problem: ApiError) -> None:
+        lacks_permission = "cannot create resource" in problem.message  # the words of the authorizer
+        text = f"the API refuses the test's {resource.kind}: {problem.message}"
+        super().__init__(Exit.FORBIDDEN if lacks_permission else Exit.WRONG, text)
 
 
 class Stage:
@@ -46,16 +57,30 @@ class Stage:
         """True if the namespace may exist because of this run."""
         self._clients: tuple[str, ...] = ()
         """The nodes that have a client pod; empty until `start_pods` has succeeded."""
+        self._pull_secrets: list[str] = []
+        self._pull_advice = "check that a pod in a new namespace may pull the speakers' image"
 
     async def create(self, *, privileged: bool = True) -> None:
-        """Delete the leftovers of earlier runs, and create the namespace.  Raises ApiError."""
+        """Create the namespace, and delete the leftovers of earlier runs.  Raises ApiError and Refused."""
+        namespace = objects.namespace(self.name, privileged=privileged, lifetime=self.lifetime)
+        with trio.CancelScope(shield=True):  # otherwise the API server could create it after `remove`
+            try:
+                created = await self.create_object(NAMESPACES, namespace)
+            except Unavailable:
+                self._created = True  # there was no response, so it may exist
+                raise
+            self._created = True
+        await self._delete_leftovers(now=decode_meta(created).creation_timestamp)
+
+    async def _delete_leftovers(self, now: str | None) -> None:
+        """Delete old test namespaces.  `now` is the API server's time, as this machine's may be wrong."""
         selector = f"{MANAGED_BY}={LABELS[MANAGED_BY]}"
         async for page in self._api.list_pages(NAMESPACES, label_selector=selector):
             for meta in map(decode_meta, page.items):
-                if not objects.is_test_namespace(meta.name):
+                if meta.name == self.name or not objects.is_test_namespace(meta.name):
                     continue
                 lifetime = (meta.annotations or {}).get(objects.LIFETIME_ANNOTATION)
-                if not objects.is_left_over(meta.creation_timestamp, time.time(), lifetime):
+                if not objects.is_left_over(meta.creation_timestamp, now, lifetime):
                     self._say(
                         f"another run may still use the namespace {meta.name}; if there is none, delete it: "
                         f"kubectl delete namespace {meta.name}"
@@ -63,14 +88,6 @@ class Stage:
                     continue
                 self._say(f"deleting {meta.name}, which an earlier run has left")
                 await self._delete(meta.name, meta.uid or "")
-        namespace = objects.namespace(self.name, privileged=privileged, lifetime=self.lifetime)
-        with trio.CancelScope(shield=True):  # otherwise the API server could create it after `remove`
-            try:
-                await self._api.create(NAMESPACES, namespace)
-            except Unavailable:
-                self._created = True  # there was no response, so it may exist
-                raise
-            self._created = True
 
     async def remove(self) -> None:
         """Delete the namespace and everything in it, and wait until it is gone."""
@@ -102,9 +119,11 @@ class Stage:
         created, refused = [], []
         for target in targets:
             try:
-                await self._create(SERVICES, objects.service(target, lb_class))
-            except Invalid as problem:  # the cluster has no Services of this address family
-                refused.append(f"{target}: {problem.message}")
+                await self.create_object(SERVICES, objects.service(target, lb_class))
+            except Refused as refusal:  # by a policy or a quota, or the cluster lacks this address family
+                if refusal.status == Exit.FORBIDDEN:
+                    raise
+                refused.append(f"{target}: {refusal}")
             else:
                 created.append(target)
         return created, refused
@@ -128,6 +147,29 @@ class Stage:
 
     # ---------------------------------------------------------------------------------------- the pods
 
+    async def use_pull_secrets(self, namespace: str, speaker_pod: str, *, may_copy: bool) -> None:
+        """Let the test's pods name the imagePullSecrets of a speaker.
+
+        From Kubernetes 1.35, a pod gets a cached image only with the credentials that have pulled it, or with
+        others that the registry accepts (KEP-2535).  The kubelet ignores a Secret that does not exist.
+        """
+        with nullcontext() if may_copy else suppress(Forbidden, NotFound):
+            spec = decode_document(await self._api.get(PODS, speaker_pod, namespace=namespace))["spec"]
+            self._pull_secrets = [each["name"] for each in spec.get("imagePullSecrets") or () if each]
+        if may_copy:
+            for name in self._pull_secrets:
+                await self._copy_pull_secret(namespace, name)
+        elif self._pull_secrets:
+            self._pull_advice = "add --copy-pull-secrets, which gives the test the speakers' imagePullSecrets"
+
+    async def _copy_pull_secret(self, namespace: str, name: str) -> None:
+        try:
+            secret = decode_document(await self._api.get(SECRETS, name, namespace=namespace))
+            if secret.get("type") in PULL_SECRET_TYPES:
+                await self.create_object(SECRETS, objects.pull_secret(name, secret))
+        except (NotFound, Refused) as problem:  # the pods may start without it, or an operator has copied it
+            self._say(f"Secret {name} is not copied: {problem}")
+
     async def start_pods(self, images: Mapping[str, str], addresses: tuple[str, ...]) -> None:
         """Start the backend on the first node, and a client on each node.  `images`: each node's image."""
         first, image = next(iter(images.items()))
@@ -142,29 +184,38 @@ class Stage:
                 try:
                     await self.create_pod(objects.client_pod(node, image, addresses, interval, lan=True))
                     continue
-                except Forbidden as problem:
+                except Refused as refusal:
                     may_use_lan = False
-                    self._say(f"no test over the LAN, because hostNetwork is refused: {problem.message}")
+                    self._say(f"no test over the LAN, which needs hostNetwork: {refusal}")
             await self.create_pod(objects.client_pod(node, image, addresses, interval, lan=False))
         self._clients = tuple(images)
 
     async def admit_connections(self) -> None:
-        with suppress(Forbidden, NotFound):  # only a cluster that denies all by default needs the policy
-            await self._create(NETWORK_POLICIES, objects.network_policy())
+        try:
+            await self.create_object(NETWORK_POLICIES, objects.network_policy())
+        except Refused as refusal:
+            self._say(f"{refusal}; only a cluster that denies all traffic by default needs it")
 
-    async def create_pod(self, pod: dict[str, Any]) -> None:
+    async def create_pod(self, pod: dict[str, Any]) -> bytes:
         """Create a pod.  Try again while the namespace has no service account."""
+        pod["spec"]["imagePullSecrets"] = [{"name": name} for name in self._pull_secrets]
         deadline = trio.current_time() + ACCOUNT_TIMEOUT
         while True:
             try:
-                return await self._create(PODS, pod)
-            except Forbidden as problem:
-                if "serviceaccount" not in problem.message or trio.current_time() >= deadline:
+                return await self.create_object(PODS, pod)
+            except Refused as refusal:
+                if "serviceaccount" not in str(refusal) or trio.current_time() >= deadline:
                     raise
             await trio.sleep(POLL_INTERVAL)
 
-    async def _create(self, resource: Resource, body: dict[str, Any]) -> None:
-        await self._api.create(resource, body, namespace=self.name)
+    async def create_object(self, resource: Resource, body: dict[str, Any]) -> bytes:
+        """Create the namespace or an object in it.  Raises Refused, or ApiError if the API does not work."""
+        try:
+            return await self._api.create(resource, body, namespace=self.name)
+        except (Unavailable, TooManyRequests):
+            raise
+        except ApiError as problem:
+            raise Refused(resource, problem) from None
 
     async def read_clients(self) -> tuple[Client, ...]:
         """Return the reports of all clients."""
@@ -176,6 +227,9 @@ class Stage:
                 log = await self._api.fetch(path, headers={"Accept": "*/*"})
             except ApiError as problem:
                 clients[node] = Client(node, error=problem.message)
+                with suppress(ApiError):
+                    if reason := await self.explain_pod(objects.client_name(node)):
+                        clients[node] = Client(node, error=reason)
                 return
             reports, last_other_line = parse_log(log.decode("utf-8", "replace"))
             # The last line that is no report may be an error.  It is shown only if `reports` is empty.
@@ -198,4 +252,5 @@ class Stage:
             return ""
         states = [each.get("state") or {} for each in status.get("containerStatuses") or ()]
         reasons = [detail.get("reason") for state in states for detail in state.values()]
-        return next(filter(None, reasons), None) or status.get("reason") or str(status.get("phase"))
+        reason = next(filter(None, reasons), None) or status.get("reason") or str(status.get("phase"))
+        return f"{reason}; {self._pull_advice}" if reason in PULL_ERRORS else reason

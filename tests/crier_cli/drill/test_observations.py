@@ -3,6 +3,7 @@
 import pytest
 
 from crier_cli.drill.client import Probe, parse_greeting
+from crier_cli.drill.loss import Loss
 from crier_cli.drill.service import find_takeover
 from tests.crier_cli.drill.probes import NODE_CLOCK, observe
 
@@ -32,21 +33,34 @@ def test_a_failover_lasts_from_the_first_loss_to_the_successors_reply(outage):
     assert seen.find_recovery(seen.last_entry["a"]) == (pytest.approx(0.101), ("b",))
 
 
+def test_a_successor_that_fails_again_at_once_has_not_ended_the_outage():
+    seen = observe("a" * 200 + "-" * 20 + "b" * 80 + "-" * 500 + "b" * 200)
+    assert seen.find_recovery(seen.last_entry["a"]).outage == pytest.approx(3.001)
+
+
+def test_steady_loss_is_not_drawn_and_makes_no_failover_of_a_handover():
+    seen = observe(("a" * 19 + "-") * 20 + ("b" * 19 + "-") * 20)
+    assert seen.find_recovery(seen.last_entry["a"]) == (0, ("b",))
+    assert [each.responders for each in seen.segments] == [("a",), ("b",)]
+
+
 def test_with_ecmp_an_outage_lasts_as_long_as_any_probe_goes_to_the_dead_node():
     seen = observe("abc" * 100 + "-bc" * 200 + "bc" * 100, is_routed=True)
     assert seen.find_recovery(seen.last_entry["a"]) == (pytest.approx(3, abs=0.02), ("b", "c"))
-    assert seen.find_longest_outage(0) == pytest.approx(3, abs=0.02)
+    outage = seen.find_longest_outage(0, Loss())
+    assert outage == pytest.approx((1.5, 3), abs=0.02)
+    seen.draw_outage(*outage)
     assert [each.responders for each in seen.segments[-3:]] == [("a", "b", "c"), (), ("b", "c")]
     assert observe("abc" + "-bc" * 200, is_routed=True).find_recovery(0).nodes == ()
 
 
 @pytest.mark.parametrize(
     ("entries", "lost"),
-    [("a~~a", 0), ("a~~b", 2), ("a~-a", 2), (f"a{'~' * 700}a", 700)],
-    ids=["busy pod", "failover behind a proxy", "loss", "too long"],
+    [("a~~A", 0), ("a~a", 1), ("a~~b", 2), ("a~-a", 2), (f"a{'~' * 700}a", 700)],
+    ids=["busy pod", "lost ACK", "failover behind a proxy", "loss", "too long"],
 )
 def test_a_handshake_without_a_greeting_is_lost_unless_only_the_pod_was_busy(entries, lost):
-    assert observe(entries).summarize(0).lost == lost
+    assert sum(not probe.node for probe in observe(entries).list_probes(0)) == lost
 
 
 def test_a_nodes_clock_is_read_from_the_fastest_greeting():
@@ -60,7 +74,7 @@ def test_only_the_drills_own_servers_count():
     assert parse_greeting(b"crier drill node-1.lan 5.250000\n") == ("node-1.lan", 5.25)
     for foreign in (b"", b"crier verify\n", b"crier drill \x1b[2J 5.250000\n", b"crier drill a nan\n"):
         assert parse_greeting(foreign)[0] == ""
-    assert observe("az").summarize(0).lost == 1
+    assert [probe.node for probe in observe("az").list_probes(0)] == ["a", ""]
 
 
 def test_the_last_takeover_of_the_address_is_found_among_other_lines():

@@ -46,6 +46,7 @@ def test_a_cordoned_node_takes_part_only_if_it_is_named():
     [
         (cluster(drains={"iris2": "*"}), ["iris2"], "iris2 cannot get the address: .*drain"),
         (cluster(silent=["iris2", "iris3"]), [], "needs two nodes .*iris2: its speaker does not answer"),
+        (cluster(silent=["iris2", "iris3"]), [], "`crier doctor` finds: .*no answer within 8 s"),
         (replace(cluster(), l2_advertisements=()), [], "no node would announce .*L2Advertisement"),
     ],
 )
@@ -87,4 +88,5 @@ def test_the_command_refuses_in_one_line(stage, tmp_path, flags, status, text):
 def test_no_other_run_deletes_the_namespace_of_a_drill_that_may_still_wait():
     annotations = objects.namespace("x", privileged=False, lifetime=1700)["metadata"]["annotations"]
     created, lifetime = "1970-01-01T00:00:00Z", annotations[objects.LIFETIME_ANNOTATION]
-    assert [objects.is_left_over(created, now, lifetime) for now in (1699, 1700)] == [False, True]
+    times = "1970-01-01T00:28:19Z", "1970-01-01T00:28:20Z"
+    assert [objects.is_left_over(created, now, lifetime) for now in times] == [False, True]

@@ -13,10 +13,11 @@ from crier_cli.drill import report
 from crier_cli.drill.plan import Plan
 from crier_cli.drill.steps import Steps
 from crier_cli.drill.verdict import DrillStep, Judge
-from crier_cli.drill.view import make_panel
+from crier_cli.drill.view import View, make_panel
 from crier_cli.measuring import picture
-from tests.crier_cli.builders import cluster
+from tests.crier_cli.builders import NODES, cluster
 from tests.crier_cli.drill.probes import observe
+from tests.speaker.controlplane.builders import pool_object
 
 LONG = tuple(f"production-worker-{number}.rack-12.frankfurt.example.org" for number in range(4))
 HOSTILE = ("<script>alert(1)</script>", "\x1b[2J[red]&")
@@ -57,3 +58,24 @@ def test_the_next_output_replaces_each_picture_but_the_last():
     output.redraw([Text("three")], is_last=True)
     output.say("end")
     assert stream.getvalue() == "one\ntwo\n\r\x1b[2A\x1b[Jline\nthree\nend\n"
+
+
+def test_the_result_names_the_nodes_and_the_ip_family_without_a_move():
+    def list_notes(nodes, *addresses):
+        state = cluster(pools={"lan": pool_object("lan", *addresses)})
+        return report.build(finished_drill(nodes), state, "lan").notes
+
+    assert list_notes(NODES, "10.0.0.0/30", "fd00::/64") == (
+        "not tested: iris1 got no move; choose nodes with --node",
+        "not tested: IPv4 got no move; omit --ipv6",
+    )
+    assert not list_notes((*NODES, NODES[0]), "fd00::/64")
+
+
+def test_a_terminal_gets_plain_lines_that_break_between_words(monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    stream = io.StringIO()
+    stream.isatty = lambda: True
+    View(Output(stream), finished_drill(LONG)).say("announcement " * 10)
+    assert max(map(len, stream.getvalue().splitlines())) <= 80
+    assert stream.getvalue().split().count("announcement") == 10

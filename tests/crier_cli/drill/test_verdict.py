@@ -53,6 +53,7 @@ def test_without_persistence_a_move_may_reset_connections():
     [
         ({}, "a failover takes 80 ms"),
         ({"outage_ms": 0}, "a handover and no failover"),
+        ({"outage_ms": 0, "precision_ms": 5000}, "this machine paused for 5.0 s"),
         ({"outage_ms": 9000}, "the failover from b took 9.0 s"),
         ({"entry_nodes": ()}, "no node took over"),
         ({"entry_nodes": ("b",)}, "no node took over"),

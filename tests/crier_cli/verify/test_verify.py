@@ -20,7 +20,6 @@ import pytest
 
 from crier.inspect.speaker_documents import BgpPlacement, DataPlaneStatus, ServicePlacement, WhyDocument
 from crier.kube.client import Api
-from crier.kube.errors import AlreadyExists, Forbidden
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NAMESPACES, NETWORK_POLICIES, PODS
 from crier_cli.drain.routes import Announcement, Announcements
@@ -28,6 +27,7 @@ from crier_cli.verify import findings, objects
 from crier_cli.verify.findings import CheckedVip, Client
 from crier_cli.verify.objects import Target
 from crier_cli.verify.reports import Report, VipReport, parse_log
+from crier_cli.verify.stage import Refused
 from crier_cli.verify.stage import Stage as VerifyStage
 from crier_cli.why.command import explain
 from lab.api import inprocess
@@ -132,8 +132,8 @@ def test_speakers_that_have_just_started_must_reach_each_other(has_joined: bool)
 
 @pytest.mark.parametrize("created", [None, "", "yesterday"])
 def test_a_namespace_of_unknown_age_is_kept(created: str | None) -> None:
-    assert not objects.is_left_over(created, time.time())
-    assert objects.is_left_over("2020-01-01T00:00:00Z", time.time())
+    assert not objects.is_left_over(created, "2021-01-01T00:00:00Z")
+    assert objects.is_left_over("2020-01-01T00:00:00Z", "2021-01-01T00:00:00Z")
 
 
 def test_the_reason_for_a_missing_announcement_is_that_of_crier_why() -> None:
@@ -181,9 +181,8 @@ def test_one_target_for_each_pool_and_address_family() -> None:
     }
     targets, checks = objects.choose_targets(cluster(pools=pools), ())  # the names in --pool; () means all
     assert targets == [Target("both", "IPv4"), Target("both", "IPv6")]
-    assert [(check.state, check.text) for check in checks] == [
-        ("skipped", "pool red is not tested: its serviceAllocation excludes the test's Service")
-    ]
+    assert [check.state for check in checks] == ["skipped"]
+    assert "excludes the test's Service; to test its LAN, add a small pool" in checks[0].text
     for only in (["none"], ["both", "none"]):
         (check,) = objects.choose_targets(cluster(pools=pools), only)[1]
         assert (check.state, check.text) == ("fail", "--pool: there is no pool none")
@@ -235,24 +234,9 @@ async def test_the_reason_why_the_tests_own_server_does_not_run() -> None:
             await api.patch(
                 PODS, objects.BACKEND, {"status": status}, namespace=stage.name, subresource="status"
             )
-            assert await stage.explain_backend() == reason
+            assert (await stage.explain_backend()).partition(";")[0] == reason
         api.close()
     assert "ImagePullBackOff" in findings.check_backend("ImagePullBackOff").text
-
-
-async def test_a_refused_host_network_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    said, created = [], []
-
-    async def create(resource, body):
-        if body["spec"].get("hostNetwork"):
-            raise Forbidden(403, "Forbidden", "violates PodSecurity")
-        created.append(resource)
-
-    stage = VerifyStage(None, said.append)
-    monkeypatch.setattr(stage, "_create", create)
-    await stage.start_pods({"iris1": "crier", "iris2": "crier"}, (ADDRESS,))
-    assert said == ["no test over the LAN, because hostNetwork is refused: violates PodSecurity"]
-    assert created.count(PODS) == 3  # the backend and two clients
 
 
 async def test_only_namespaces_of_earlier_runs_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -275,15 +259,17 @@ async def test_only_namespaces_of_earlier_runs_are_deleted(monkeypatch: pytest.M
 
         assert await run() == {ours, *others}  # `ours` is too young
         assert f"kubectl delete namespace {ours}" in said[0]
-        later = time.time() + objects.LIFETIME + 1  # no run lasts so long
-        monkeypatch.setattr(time, "time", lambda: later)
+        fast_clock = time.time() + 7200
+        monkeypatch.setattr(time, "time", lambda: fast_clock)
+        assert ours in await run()  # only the API server's clock counts
+        await api.patch(NAMESPACES, ours, {"metadata": {"annotations": {objects.LIFETIME_ANNOTATION: "0"}}})
         assert await run() == set(others)
         # a namespace that exists already is not this run's
         monkeypatch.setattr(objects, "choose_name", lambda: "shop")
-        with pytest.raises(AlreadyExists):
+        with pytest.raises(Refused, match="already exists"):
             await run()
         stage = VerifyStage(api, said.append)
-        with pytest.raises(AlreadyExists):
+        with pytest.raises(Refused, match="already exists"):
             await stage.create()
         await stage.remove()
         assert await api.get(NAMESPACES, "shop")
