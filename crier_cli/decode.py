@@ -1,7 +1,6 @@
 """`crier decode`: explains the ARP and NDP frames of a capture, and shows gossip packets.
 
-It extends the subcommand `decode` of the gossip library `memberlist`, which handles all input but captures
-with ARP or NDP frames.
+It extends the subcommand `decode` of the gossip library `memberlist`, which handles all input but captures.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ import dataclasses
 import io
 import math
 import sys
-from contextlib import suppress
 from typing import Final
 
 from crier_cli.common.command import Exit, stop_if_tab_completing
@@ -24,7 +22,7 @@ from memberlist.cli.parser import Parser
 from memberlist.config import DEFAULT_PORT
 from memberlist.wire.packet import Wire
 
-_PORT_BYTES: Final = DEFAULT_PORT.to_bytes(2)
+_PORT_BYTES: Final = tuple(port.to_bytes(2) for port in (DEFAULT_PORT, *dissect.VXLAN_PORTS))
 DESCRIPTION: Final = """\
 Explain the ARP and NDP frames of a capture: who answered for which address, when that changed, unanswered
 requests, and two hosts at once (exit status 1).  Show gossip packets, too.  With a key, --port or --label,
@@ -44,10 +42,11 @@ def main(argv: list[str]) -> int:
 
 
 def _show_capture(file: io.BufferedReader, wire: Wire, options: argparse.Namespace) -> int:
-    asks_for_gossip = wire.keyring is not None or options.port is not None or options.label is not None
-    if asks_for_gossip:
+    if options.port is not None:
         return decode.show_capture(file, wire, options)
-    reader = _CaptureReader(wire, options, has_neighbor_frames=_look_ahead_for_neighbor_frames(file))
+    if wire.keyring is not None or options.label is not None:
+        return _show_only_gossip(file, wire, options)
+    reader = _CaptureReader(wire, options)
     try:
         for frame in pcap.read_frames(file):
             reader.add(frame)
@@ -58,31 +57,45 @@ def _show_capture(file: io.BufferedReader, wire: Wire, options: argparse.Namespa
     return reader.finish()
 
 
-def _look_ahead_for_neighbor_frames(file: io.BufferedReader) -> bool:
-    """Return whether the file has ARP or NDP frames.  Of a pipe, only the beginning can be read twice."""
-    source = file if file.seekable() else io.BufferedReader(io.BytesIO(file.peek()))
-    start, found = source.tell(), False
-    with suppress(pcap.PcapError):  # the second pass reports it
-        found = any(map(dissect.is_neighbor_frame, pcap.read_frames(source)))
-    source.seek(start)
-    return found
+def _show_only_gossip(file: io.BufferedReader, wire: Wire, options: argparse.Namespace) -> int:
+    """Print the datagrams that have the gossip port, the key or a label.  Return the exit status."""
+    status, has_gossip = 0, False
+    for datagram in pcap.read(file):
+        result = decode.decode_datagram(datagram, wire, any_label=options.label is None)
+        if _has_gossip_port(datagram) or {"encrypt", "label"}.intersection(result.get("layers", ())):
+            has_gossip = True
+            status |= decode.show([result], as_json=options.json)
+    if not has_gossip:
+        _print_note(options, f"no packet has port {DEFAULT_PORT}, or this key or label; try --port")
+    return status
+
+
+def _find_gossip_or_vxlan(frame: pcap.Frame) -> pcap.Datagram | None:
+    """Return a frame's datagram if it may have such a port.  Most frames are not even parsed."""
+    head = frame.data[: dissect.MAX_FRAME_SIZE]
+    return next(pcap.extract_datagrams([frame]), None) if any(port in head for port in _PORT_BYTES) else None
+
+
+def _has_gossip_port(datagram: pcap.Datagram) -> bool:
+    return DEFAULT_PORT in (datagram.source_port, datagram.destination_port)
+
+
+def _print_note(options: argparse.Namespace, note: str) -> None:
+    Output(sys.stderr).say(f"{options.program}: {options.file or 'stdin'}: {note}")
 
 
 class _CaptureReader:
-    """Prints gossip as it comes, and the history of the addresses at the end.
+    """Prints unencrypted gossip as it comes, and the history of the addresses at the end."""
 
-    A capture with ARP or NDP was not filtered for gossip, so its other UDP datagrams are no errors.
-    """
-
-    def __init__(self, wire: Wire, options: argparse.Namespace, *, has_neighbor_frames: bool) -> None:
-        self.has_neighbor_frames = has_neighbor_frames
+    def __init__(self, wire: Wire, options: argparse.Namespace) -> None:
+        self.has_neighbor_frames = False
         self._wire = wire
         self._options = options
         self._history = CaptureHistory()
         self._start, self._end = math.inf, 0.0
-        self._gossip_status = 0
+        self._shown_gossip = self._unreadable_gossip = 0
         self._lacks_vlan_tags = False
-        self._shown_datagrams = self._other_packets = self._invalid_frames = self._foreign_frames = 0
+        self._other_packets = self._invalid_frames = self._foreign_frames = 0
         self._no_scapy: dissect.NoScapy | None = None
 
     def add(self, frame: pcap.Frame) -> None:
@@ -91,19 +104,22 @@ class _CaptureReader:
             self._foreign_frames += 1
         elif dissect.is_neighbor_frame(frame):
             self._add_neighbor_frame(frame)
-        elif self.has_neighbor_frames and _PORT_BYTES not in frame.data[: dissect.MAX_FRAME_SIZE]:
-            self._other_packets += 1  # most of a large capture, so do not even parse it
+        elif (datagram := _find_gossip_or_vxlan(frame)) is None:
+            self._other_packets += 1
+        elif tunneled := dissect.unwrap_vxlan(datagram):
+            self._add_neighbor_frame(*tunneled)
+        elif _has_gossip_port(datagram):
+            self._add_gossip(datagram)
         else:
-            for datagram in pcap.extract_datagrams([frame]):
-                self._add_datagram(datagram)
+            self._other_packets += 1
 
-    def _add_neighbor_frame(self, frame: pcap.Frame) -> None:
+    def _add_neighbor_frame(self, frame: pcap.Frame, vni: int | None = None) -> None:
         self.has_neighbor_frames = True
         self._lacks_vlan_tags |= frame.link == pcap.SLL2
         if self._no_scapy:
             return
         try:
-            sighting = dissect.dissect(frame)
+            sighting = dissect.dissect(frame, vni)
         except dissect.NoScapy as problem:
             self._no_scapy = problem
             return
@@ -112,14 +128,13 @@ class _CaptureReader:
         else:
             self._invalid_frames += 1
 
-    def _add_datagram(self, datagram: pcap.Datagram) -> None:
-        if not self.has_neighbor_frames or DEFAULT_PORT in (datagram.source_port, datagram.destination_port):
-            result = decode.decode_datagram(datagram, self._wire)
-            if not self.has_neighbor_frames or "error" not in result:
-                self._shown_datagrams += 1
-                self._gossip_status |= decode.show([result], as_json=self._options.json)
-                return
-        self._other_packets += 1
+    def _add_gossip(self, datagram: pcap.Datagram) -> None:
+        result = decode.decode_datagram(datagram, self._wire)
+        if "error" in result:
+            self._unreadable_gossip += 1
+        else:
+            self._shown_gossip += 1
+            decode.show([result], as_json=self._options.json)
 
     def finish(self) -> int:
         """Print the history and what was left out.  Return the exit status."""
@@ -135,12 +150,14 @@ class _CaptureReader:
         self._print_omissions(has_conflict=has_conflict)
         if histories:
             return Exit.WRONG if has_conflict else Exit.OK
-        is_unreadable = not self._shown_datagrams and (self.has_neighbor_frames or self._foreign_frames)
-        return Exit.USAGE if is_unreadable else self._gossip_status
+        if not self._shown_gossip and (self.has_neighbor_frames or self._foreign_frames):
+            return Exit.USAGE
+        return Exit.WRONG if self._unreadable_gossip else Exit.OK
 
     def _print_omissions(self, *, has_conflict: bool) -> None:
         skipped = (
-            (self._other_packets, "other packet", "to read gossip, give its key or --port"),
+            (self._other_packets, "other packet", "not ARP, NDP or gossip, or in a tunnel other than VXLAN"),
+            (self._unreadable_gossip, "gossip packet", "encrypted or damaged; give the cluster's key"),
             (
                 self._invalid_frames,
                 "ARP or NDP frame",
@@ -156,7 +173,9 @@ class _CaptureReader:
             )
         if self._no_scapy:
             notes.append(str(self._no_scapy))
-        if not self.has_neighbor_frames and not self._shown_datagrams:
-            notes.append("no UDP datagrams, and no ARP or NDP frames")
+        if not (self.has_neighbor_frames or self._shown_gossip or self._unreadable_gossip):
+            notes.append(
+                f"no ARP or NDP frames, and no gossip on port {DEFAULT_PORT}; --port selects another"
+            )
         for note in notes:
-            Output(sys.stderr).say(f"{self._options.program}: {self._options.file or 'stdin'}: {note}")
+            _print_note(self._options, note)

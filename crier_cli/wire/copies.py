@@ -2,7 +2,7 @@
 
 `tcpdump -i any` sees a frame on a port, and again on the bond, bridge or VLAN interface above it.  The
 uppermost interface stands for the LAN, because one port can carry many VLANs, and SLL2 omits their tags.
-Interfaces that see the same frame in any other way are on one LAN.
+Interfaces that see the same frame in any other way are on one LAN.  A VXLAN network counts as an interface.
 """
 
 from __future__ import annotations
@@ -26,10 +26,11 @@ MAX_INTERFACES: Final = 10_000
 
 
 class Lan(NamedTuple):
-    """A broadcast domain: VLAN tags, or else the number of an interface."""
+    """A broadcast domain: VLAN tags, or else the number of an interface or a VXLAN network."""
 
     vlans: tuple[int, ...] = ()
     interface: int | None = None
+    vni: int | None = None
 
 
 class CopyFilter:
@@ -39,7 +40,7 @@ class CopyFilter:
         self._by_time: list[tuple[float, int, Sighting]] = []
         self._numbers = itertools.count()
         self._waiting: deque[list[Sighting]] = deque()
-        self._lan_of_interface: dict[int | None, Lan] = {}
+        self._lan_of_interface: dict[Lan, Lan] = {}
 
     def add(self, sighting: Sighting) -> Iterator[tuple[Lan, NeighborFrame]]:
         """Take the capture's next frame, and yield the earlier frames whose wait is over."""
@@ -69,17 +70,18 @@ class CopyFilter:
             yield self._merge(self._waiting.popleft())
 
     def _merge(self, copies: list[Sighting]) -> tuple[Lan, NeighborFrame]:
-        frame = max((copy.frame for copy in copies), key=lambda frame: len(frame.vlans))
+        most_tagged = max(copies, key=lambda copy: len(copy.frame.vlans))
+        frame = most_tagged.frame
         if frame.vlans:
-            return Lan(frame.vlans), frame
-        interfaces = [copy.interface for copy in copies]
+            return Lan(frame.vlans, vni=most_tagged.vni), frame
+        interfaces = [Lan(interface=copy.interface, vni=copy.vni) for copy in copies]
         directions = {copy.direction for copy in copies}
         if directions == {"in"}:
             interfaces = interfaces[-1:]
         elif directions == {"out"}:
             interfaces = interfaces[:1]
         known = self._lan_of_interface
-        lan = next((known[each] for each in interfaces if each in known), Lan(interface=interfaces[0]))
+        lan = next((known[each] for each in interfaces if each in known), interfaces[0])
         if len(known) < MAX_INTERFACES:
             known.update(dict.fromkeys(interfaces, lan))
         return lan, frame
@@ -87,6 +89,8 @@ class CopyFilter:
 
 def _can_be_copy(one: Sighting, other: Sighting) -> bool:
     """Return whether two equal messages can be one frame.  On its way up, a frame loses its outer tags."""
+    if one.vni is not None and other.vni is not None:
+        return (one.vni, one.frame.vlans) == (other.vni, other.frame.vlans)  # a copy for each remote VTEP
     if one.interface is not None and (one.interface, one.direction) == (other.interface, other.direction):
         return one.frame.vlans == other.frame.vlans  # from a mirror port, or merged captures
     inner_tags_first = zip(reversed(one.frame.vlans), reversed(other.frame.vlans), strict=False)

@@ -22,6 +22,9 @@ ETHERTYPE_ARP: Final = ETH_P_ARP.to_bytes(2)
 ETHERTYPE_IPV6: Final = ETH_P_IPV6.to_bytes(2)
 MAX_FRAME_SIZE: Final = 256
 """Bytes of a frame that are decoded.  A neighbor advertisement with two VLAN tags has 94."""
+VXLAN_PORTS: Final = (4789, 8472)
+"""The port of RFC 7348, and the default of Linux."""
+_VXLAN_HEADER_SIZE, _VXLAN_HAS_VNI = 8, 0x08
 _CACHED: Final = 16_384
 _ARP_SIZE, _IPV6_HEADER_SIZE, _NDP_SIZE, _VLAN_TAG_SIZE = 28, 40, 24, 4
 _NEXT_HEADER_OFFSET: Final = 6
@@ -42,8 +45,10 @@ class Sighting(NamedTuple):
     message: bytes
     """The frame without link header and padding.  It is the same on each interface that the frame passes."""
     interface: int | None
-    """None if the capture mixes interfaces without naming them (SLL)."""
+    """None if the capture mixes interfaces without naming them (SLL), and in VXLAN."""
     direction: Direction
+    vni: int | None = None
+    """The VXLAN network that has carried the frame."""
 
 
 class _LinkHeader(NamedTuple):
@@ -89,6 +94,15 @@ def is_neighbor_frame(captured: pcap.Frame) -> bool:
     return ethertype == ETHERTYPE_ARP
 
 
+def unwrap_vxlan(datagram: pcap.Datagram) -> tuple[pcap.Frame, int] | None:
+    """Return the ARP or NDP frame in a VXLAN packet, and its VNI.  Return None for any other datagram."""
+    header = datagram.payload[:_VXLAN_HEADER_SIZE]
+    inner = pcap.Frame(datagram.time, datagram.payload[_VXLAN_HEADER_SIZE:], pcap.ETHERNET)
+    if datagram.destination_port in VXLAN_PORTS and is_neighbor_frame(inner) and header[0] & _VXLAN_HAS_VNI:
+        return inner, int.from_bytes(header[4:7])
+    return None
+
+
 def dissect_ethernet(at: float, data: bytes) -> NeighborFrame | None:
     """Decode an Ethernet frame.  Return None unless it is valid ARP or NDP.  Raises NoScapy."""
     captured = pcap.Frame(at, data, pcap.ETHERNET)
@@ -96,7 +110,7 @@ def dissect_ethernet(at: float, data: bytes) -> NeighborFrame | None:
     return sighting.frame if sighting else None
 
 
-def dissect(captured: pcap.Frame) -> Sighting | None:
+def dissect(captured: pcap.Frame, vni: int | None = None) -> Sighting | None:
     """Decode a frame that `is_neighbor_frame`.  Return None if it is cut off or invalid.  Raises NoScapy."""
     load_scapy()
     data = captured.data[:MAX_FRAME_SIZE]
@@ -114,7 +128,7 @@ def dissect(captured: pcap.Frame) -> Sighting | None:
     frame = NeighborFrame(
         captured.time, kind, address, mac or link.source_mac, link.source_mac, requester, link.vlans
     )
-    return Sighting(frame, packet, link.interface, link.direction)
+    return Sighting(frame, packet, link.interface if vni is None else None, link.direction, vni)
 
 
 @lru_cache(_CACHED)
@@ -132,22 +146,32 @@ def _dissect_link_header(header: bytes, link: int, interface: int) -> _LinkHeade
 
 
 @lru_cache(_CACHED)
-def _dissect_arp(packet: bytes) -> _Message | None:
+def _read_arp(packet: bytes) -> tuple[int, str, str, str]:
+    """Return the operation, the sender's MAC and IP address, and the target's IP address."""
     from scapy.layers.l2 import ARP
 
+    arp = ARP(b"\x00\x01" + packet[2:])
+    return arp.op, arp.hwsrc, arp.psrc, arp.pdst
+
+
+@lru_cache(_CACHED)
+def _dissect_arp(packet: bytes) -> _Message | None:
     # Only Ethernet or IEEE 802, IPv4, and addresses of 6 and 4 bytes.  scapy would trust any lengths.
     if len(packet) < _ARP_SIZE or packet[:6].hex() not in ("000108000604", "000608000604"):
         return None
-    arp = ARP(b"\x00\x01" + packet[2:])
-    if arp.op not in (_ARP_REQUEST, _ARP_REPLY):
+    # A LAN has few hosts, but many pairs of them.  So the cache gets the sender and the target separately.
+    header, sender, target = packet[:8], packet[8:18], packet[18:]
+    operation, mac, sender_ip, _ = _read_arp(header + sender + bytes(len(target)))
+    *_, target_ip = _read_arp(header + bytes(len(sender)) + target)
+    if operation not in (_ARP_REQUEST, _ARP_REPLY):
         return None
-    if arp.op == _ARP_REQUEST and arp.psrc == "0.0.0.0":
-        return _Message("probe", arp.pdst, arp.hwsrc, arp.psrc)
-    if arp.psrc == arp.pdst:
-        return _Message("announcement", arp.psrc, arp.hwsrc)
-    if arp.op == _ARP_REPLY:
-        return _Message("reply", arp.psrc, arp.hwsrc, arp.pdst)
-    return _Message("request", arp.pdst, arp.hwsrc, arp.psrc)
+    if operation == _ARP_REQUEST and sender_ip == "0.0.0.0":
+        return _Message("probe", target_ip, mac, sender_ip)
+    if sender_ip == target_ip:
+        return _Message("announcement", sender_ip, mac)
+    if operation == _ARP_REPLY:
+        return _Message("reply", sender_ip, mac, target_ip)
+    return _Message("request", target_ip, mac, sender_ip)
 
 
 @lru_cache(_CACHED)

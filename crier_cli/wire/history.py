@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Final, NamedTuple
@@ -23,6 +24,7 @@ class AddressHistory:
     address: str
     vlans: tuple[int, ...]
     interface: int | None
+    vni: int | None
     requests: int
     probes: int
     owners: list[Owner]
@@ -97,18 +99,27 @@ class CaptureHistory:
         owners, requests = self._tracked[address, lan]
         owners.settle()
         requests.finish(end)
-        for silence in requests.silences:
+        silences = [each for each in requests.silences if not _is_self_check(each, owners.owners)]
+        for silence in silences:
             has_seen_owner_reply = self._first_replier.get(silence.requester) == silence.owner_mac
             silence.replies_visible = has_seen_owner_reply or silence.requester in self._visible_requesters
         return AddressHistory(
             address=address,
             vlans=lan.vlans,
             interface=lan.interface,
+            vni=lan.vni,
             requests=requests.requests,
             probes=requests.probes,
             owners=list(owners.owners.values()),
             changes=owners.changes,
             conflicts=owners.conflicts,
-            unanswered=requests.silences,
+            unanswered=silences,
             omitted_events=owners.omitted_events + requests.omitted_events,
         )
+
+
+def _is_self_check(silence: Silence, owners: Mapping[str, Owner]) -> bool:
+    """Return whether the owner or its stand-in has asked.  They look for a duplicate, and expect no reply."""
+    first_owner_mac = next(iter(owners), "")  # a capture can begin with a self-check
+    owner = owners.get(silence.owner_mac or first_owner_mac)
+    return owner is not None and silence.requester_mac in (owner.mac, *owner.proxies)

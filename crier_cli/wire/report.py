@@ -28,7 +28,8 @@ class Report:
         duration = self._end - self._start
         yield f"ARP and NDP: {count(frames, 'frame')} in {duration:.1f} s from {start:%Y-%m-%d %H:%M:%S} UTC"
         lans_of_address = Counter(each.address for each in histories)
-        unclaimed = sorted((each for each in histories if not each.owners), key=lambda each: -each.requests)
+        unclaimed = [each for each in histories if not each.owners and (each.probes or _is_unanswered(each))]
+        unclaimed.sort(key=lambda each: -each.requests)
         for history in (*(each for each in histories if each.owners), *unclaimed[:MAX_UNCLAIMED]):
             yield ""
             yield _title(history, with_interface=lans_of_address[history.address] > 1)
@@ -64,9 +65,9 @@ class Report:
             until = self._until(conflict.first, conflict.last)
             yield conflict.first, f"conflict: {' and '.join(conflict.macs)} answer at once{until}"
         for silence in history.unanswered:
-            verdict = "unanswered" if silence.replies_visible else "no reply captured"
-            requests = f"{count(silence.requests, 'request')} from {silence.requester}"
-            yield silence.first, f"{verdict}: {requests}{self._until(silence.first, silence.last)}"
+            if silence.replies_visible:
+                requests = f"{count(silence.requests, 'request')} from {silence.requester}"
+                yield silence.first, f"unanswered: {requests}{self._until(silence.first, silence.last)}"
 
     def _until(self, first: float, last: float) -> str:
         return "" if self._clock(first) == self._clock(last) else f" until {self._clock(last)}"
@@ -82,26 +83,43 @@ def count(number: int, singular: str, plural: str = "") -> str:
 
 
 def _title(history: AddressHistory, *, with_interface: bool) -> str:
-    if history.vlans:
-        return f"{history.address} in VLAN {'.'.join(map(str, history.vlans))}"
+    networks = [f"VLAN {'.'.join(map(str, history.vlans))}"] if history.vlans else []
+    networks += [f"VNI {history.vni}"] if history.vni is not None else []
+    if networks:
+        return f"{history.address} in {' of '.join(networks)}"
     if with_interface and history.interface is not None:
         return f"{history.address} on interface {history.interface}"
     return history.address
 
 
+def _is_unanswered(history: AddressHistory) -> bool:
+    return any(silence.replies_visible for silence in history.unanswered)
+
+
+def _count_uncaptured(history: AddressHistory) -> int:
+    """Count the requests whose replies may have gone to another port of the switch."""
+    return sum(silence.requests for silence in history.unanswered if not silence.replies_visible)
+
+
+def _list_addresses(histories: Sequence[AddressHistory]) -> str:
+    listed = ", ".join(_title(each, with_interface=False) for each in histories[:_MAX_IN_SUMMARY])
+    others = len(histories) - _MAX_IN_SUMMARY
+    return f"{listed} and {others:,} more" if others > 0 else listed
+
+
 def _summarize(histories: Sequence[AddressHistory]) -> Iterator[str]:
     groups = {
         "Moved": [each for each in histories if each.changes],
-        "Unanswered": [each for each in histories if any(one.replies_visible for one in each.unanswered)],
+        "Unanswered": [each for each in histories if _is_unanswered(each)],
         "Two hosts at once": [each for each in histories if each.conflicts],
     }
     for label, members in groups.items():
         if members:
-            listed = ", ".join(_title(each, with_interface=False) for each in members[:_MAX_IN_SUMMARY])
-            others = len(members) - _MAX_IN_SUMMARY
-            yield f"{label}: {listed}" + (f" and {others:,} more" if others > 0 else "")
-    if any(not silence.replies_visible for each in histories for silence in each.unanswered):
-        yield '"No reply captured" means unanswered only if you captured on the requester or on'
-        yield "a mirror port: a switch sends a reply to no other port."
+            yield f"{label}: {_list_addresses(members)}"
+    if uncaptured := sorted(filter(_count_uncaptured, histories), key=_count_uncaptured, reverse=True):
+        at_least = "at least " if any(each.omitted_events for each in uncaptured) else ""
+        requests = at_least + count(sum(map(_count_uncaptured, uncaptured)), "request")
+        yield f"No reply captured: {requests} for {_list_addresses(uncaptured)}"
+        yield "That is normal for other hosts' requests: a switch sends a reply only to the requester."
     elif histories and not any(groups.values()):
         yield "No address moved, and no request lacks its reply."

@@ -10,11 +10,13 @@ import pytest
 from scapy.layers.inet import IP, UDP
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, IPv6
 from scapy.layers.l2 import ARP, CookedLinuxV2, Dot1AD, Dot1Q, Ether
+from scapy.layers.vxlan import VXLAN
 from scapy.utils import wrpcap
 
 from crier_cli.main import main
-from crier_cli.wire import dissect_ethernet, history, owners
+from crier_cli.wire import dissect, dissect_ethernet, history, owners
 from memberlist.wire import codec
+from memberlist.wire.keyring import Keyring
 from memberlist.wire.messages import Ping
 
 VIP, CLIENT_IP = "192.0.2.200", "192.0.2.9"
@@ -26,9 +28,9 @@ def at(time, packet):
     return packet
 
 
-def ask(time, *repliers, address=VIP, source=CLIENT_IP, sender=None):
+def ask(time, *repliers, address=VIP, source=CLIENT_IP, sender=None, requester=CLIENT):
     """Return a request, and a reply for each MAC address."""
-    frames = [Ether(src=CLIENT, dst=ALL) / ARP(op=1, hwsrc=CLIENT, psrc=source, pdst=address)]
+    frames = [Ether(src=requester, dst=ALL) / ARP(op=1, hwsrc=requester, psrc=source, pdst=address)]
     frames += (
         Ether(src=sender or mac, dst=CLIENT) / ARP(op=2, hwsrc=mac, psrc=address, pdst=source)
         for mac in repliers
@@ -118,7 +120,14 @@ def test_moves_are_told_from_conflicts(decode, frames, moves, conflicts):
     assert (status, found["unanswered"]) == (bool(conflicts), [])
 
 
+def check(time, mac):
+    return ask(time, source="192.0.2.1", requester=mac)
+
+
 SILENCES = {
+    "the owner's self-checks": (check(0, A) + ask(2, A) + check(4, A) + ask(6, A), []),
+    "a stand-in's self-check": (ask(0, A) + check(2, B) + ask(4, A, sender=B), []),
+    "the former owner asks": (ask(0, A) + announce(1, B) + check(3, A) + ask(5, B), [(1, False)]),
     "at a third port": (announce(0, A) + ask(1) + ask(2), [(2, False)]),
     "at the former owner's port": (ask(0, A) + announce(1, B) + ask(2) + ask(3), [(2, False)]),
     "the owner dies": (ask(0, A) + ask(1) + ask(2), [(2, True)]),
@@ -132,6 +141,39 @@ SILENCES = {
 def test_a_request_is_unanswered_only_where_its_reply_would_show(decode, frames, expected):
     _, [found], _ = decode(frames, "--json")
     assert [(each["requests"], each["replies_visible"]) for each in found["unanswered"]] == expected
+
+
+def test_the_requests_of_other_hosts_are_one_count(decode):
+    _, text, _ = decode(ask(0, address="192.0.2.1") + ask(1) + ask(2))
+    assert text.splitlines()[2:-1] == [f"No reply captured: 3 requests for {VIP}, 192.0.2.1"]
+
+
+def tunnel(frames, vni, port=4789):
+    outer = Ether(src=A, dst=B) / IP(src="10.0.0.1", dst="10.0.0.2") / UDP(sport=50000, dport=port)
+    return [at(frame.time, outer / VXLAN(flags=8, vni=vni) / frame) for frame in frames]
+
+
+@pytest.mark.parametrize("port", [4789, 8472])
+def test_vxlan_is_read_and_its_flooded_copies_count_once(decode, port):
+    _, plain, _ = decode(FAILOVER)
+    assert decode(tunnel(FAILOVER * 2, 100, port)) == (0, plain.replace(VIP, f"{VIP} in VNI 100"), "")
+
+
+def test_each_vni_has_its_own_history(decode):
+    status, found, _ = decode(tunnel(ask(0, A), 10) + tunnel(ask(0, B), 20), "--json")
+    assert (status, [(each["vni"], each["requests"]) for each in found]) == (0, [(10, 1), (20, 1)])
+
+
+def test_on_a_vtep_a_local_reply_answers_a_flooded_request(decode):
+    _, [found], _ = decode(ask(0, A) + tunnel(ask(0), 10), "--json")
+    assert (found["requests"], found["unanswered"]) == (1, [])
+
+
+def test_scapy_decodes_each_host_and_not_each_pair(decode):
+    hosts = [f"198.51.100.{host}" for host in range(1, 6)]
+    dissect._read_arp.cache_clear()
+    decode([frame for one in hosts for other in hosts for frame in ask(0, address=one, source=other)])
+    assert dissect._read_arp.cache_info().misses == 2 * len(hosts)
 
 
 def test_each_vlan_has_its_own_history(decode):
@@ -202,8 +244,28 @@ def test_gossip_is_shown_beside_the_history_or_alone(decode):
     assert (status, "iris1" in text, "moved" in text, "error" in text) == (0, True, True, False)
     assert "skipped 1 other packet" in errors
     status, text, _ = decode(GOSSIP)
-    assert (status, "iris1" in text, "error" in text) == (1, True, True)
+    assert (status, "iris1" in text, "error" in text) == (0, True, False)
     assert decode(GOSSIP + FAILOVER, "--label", "") == (status, text, "")
+
+
+KEY = bytes(range(16))
+
+
+@pytest.mark.parametrize("flags", [(), ("--key", KEY.hex())])
+def test_other_udp_is_no_gossip_even_if_it_decodes(decode, flags):
+    frames = datagram(0, 53, bytes(40)) + datagram(0, 1985, codec.encode(Ping(7, "iris1")))
+    status, text, errors = decode(frames, *flags)
+    assert (status, text, "--port" in errors) == (0, "", True)
+    assert "iris1" in decode(frames, "--port", "1985")[1]
+
+
+def test_a_key_is_asked_for_once_and_finds_gossip_on_any_port(decode):
+    packet = Keyring([KEY]).encrypt(codec.encode(Ping(7, "iris1")), aad=b"", nonce=bytes(12))
+    frames = datagram(0, 7946, packet) * 2 + datagram(0, 7000, packet)
+    status, text, errors = decode(frames)
+    assert (status, text, errors.count("cluster's key")) == (1, "", 1)
+    status, text, _ = decode(frames, "--key", KEY.hex())
+    assert (status, text.count("iris1")) == (0, 3)
 
 
 def test_without_scapy_a_pipe_still_shows_gossip(tmp_path):
