@@ -64,25 +64,37 @@ def find_owner(
     `prefer_first`: True if the first candidate shall replace an owner of the same tier.
     `only_pod_node`: the node that has all ready pods.  If it hangs, no other node could serve better.
     """
-    owner = recorded_owner if recorded_owner and nodes.can_get_packets(recorded_owner, network_id) else None
+    owner = _find_living_owner(nodes, candidates, network_id, recorded_owner)
     # A node whose speaker is restarting still gets packets, but cannot send gratuitous ARP.  So it cannot
     # take a VIP over.  Without a record, however, it may already be the owner, and stays eligible.
     is_eligible = nodes.can_get_packets if recorded_owner is None else nodes.can_respond
-    if owner == only_pod_node and owner in nodes.hung and owner in candidates:
+    hangs_with_all_pods = owner == only_pod_node and owner in nodes.hung
+    if hangs_with_all_pods:
         return owner
     if not tiers:
         available = (name for name in candidates if name == owner or is_eligible(name, network_id))
         return _elect_as_metallb(nodes, available)
+    # The best tier with a node that can serve wins.  Within that tier, the owner stays.
     for tier in split_into_tiers(candidates, tiers):
-        if owner and owner in tier and not _has_failed_check(nodes, owner, network_id):
-            challengers = tier[:1] if prefer_first and tier[0] == candidates[0] else ()
+        has_working_owner = (
+            owner is not None and owner in tier and not _has_failed_check(nodes, owner, network_id)
+        )
+        if has_working_owner:
+            is_best_tier = tier[0] == candidates[0]
+            challengers = tier[:1] if prefer_first and is_best_tier else ()
             return _find_healthy(nodes, challengers, network_id, nodes.can_respond) or owner
-        if found := _find_healthy(nodes, tier, network_id, is_eligible):
-            return found
+        if healthy := _find_healthy(nodes, tier, network_id, is_eligible):
+            return healthy
     # No node is known to be healthy, so a move would reset connections for nothing.
-    if owner and owner in candidates:
-        return owner
-    return find_responding_candidate(nodes, candidates, network_id)
+    return owner or find_responding_candidate(nodes, candidates, network_id)
+
+
+def _find_living_owner(
+    nodes: Nodes, candidates: Sequence[str], network_id: int, recorded: str | None
+) -> str | None:
+    """Return the recorded owner if it still gets packets, and still is a candidate."""
+    is_alive = recorded and nodes.can_get_packets(recorded, network_id)
+    return recorded if is_alive and recorded in candidates else None
 
 
 def _elect_as_metallb(nodes: Nodes, available: Iterable[str]) -> str | None:
