@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 from crier.election.moves import MoveReason
 from crier.kube.model.addresses import Address, format_quoted_list
-from crier.kube.model.annotations import NODE_ANNOTATION
+from crier.kube.model.annotations import IGNORE_ADVICE, NODE_ANNOTATION
 from crier.ops.remedies import Remedy
 from crier.ops.text import escape_and_cut
 
@@ -36,6 +36,8 @@ class ServiceEvent:
     """What the user can do about `why`."""
     summary: str = ""
     """The short form of the message that the command `crier` shows; "" if there is none."""
+    removed_by: str = ""
+    """The client that removes the Service's annotations; "" for other events."""
 
 
 def assigned(service: str, addresses: Sequence[Address]) -> ServiceEvent:
@@ -154,13 +156,20 @@ def unknown_annotation(service: str, explanation: str) -> ServiceEvent:
 
 def status_overwritten(service: str, times: int, writer: str, pause: float) -> ServiceEvent:
     """Return the Event for a Service whose writes pause, because the client `writer` keeps undoing them."""
-    summary = f"{writer} undid {times} writes of this Service's status or annotations"
+    summary = f"{writer} undid {times} writes of this Service's status"
     message = (
-        f"{summary}.  The next write waits {pause:.0f} s.  If it only removes annotations, let it keep those "
-        "of metallb.io and crier.dev.  Otherwise, only one controller may manage a Service: give it a "
-        "loadBalancerClass, or stop the other controller"
+        f"{summary}.  The next write waits {pause:.0f} s.  Only one controller may manage a Service: give it "
+        "a loadBalancerClass, or stop the other controller"
     )
     return ServiceEvent(service, "Warning", "StatusOverwritten", message, summary=summary)
+
+
+def annotations_removed(service: str, times: int, managers: Sequence[str], pause: float) -> ServiceEvent:
+    """Return the Event for paused repairs.  The API records no removals, so the main manager is suspected."""
+    client = f'probably "{escape_and_cut(managers[0], 100)}"' if managers else "which the API does not name"
+    summary = f"Another client, {client}, undid {times} writes of this Service's annotations"
+    message = f"{summary}.  The next repair waits {pause:.0f} s.  To end this, {IGNORE_ADVICE}"
+    return ServiceEvent(service, "Warning", "StatusOverwritten", message, summary=summary, removed_by=client)
 
 
 def status_shared(service: str, writer: str, addresses: Sequence[str]) -> ServiceEvent:

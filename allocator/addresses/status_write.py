@@ -39,6 +39,8 @@ class StatusWrite:
     """Value of the annotation that lists the addresses whose ARP probe is still to come; "" removes it."""
     foreign_entries: frozenset[str] = frozenset()
     """Entries of another load balancer that stay in the status: its addresses, and "" for any host name."""
+    is_urgent: bool = False
+    """True if the speakers need `node` now, so that the write must not wait behind a pause of repairs."""
     events: tuple[ServiceEvent, ...] = ()
     """Events to record after the write."""
     document: bytes = field(default=b"", repr=False)

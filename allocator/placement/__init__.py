@@ -15,6 +15,10 @@ The controller moves a VIP that is in use only if its speaker reports that this 
 Speakers cannot choose the nodes themselves: two that count VIPs at the same time could both choose the same
 node, or each other's.  While the API server is away, they keep the last annotations.  Nothing here does I/O.
 
+Operators remove annotations that they do not know.  All programs then go on with the last one that they saw
+(`Service.remember_placement`), or after a restart with the announcing node.  A write that only restores it is
+a *repair*, and pauses if it is undone again and again.  A write of another node is *urgent*, and does not.
+
 A worked case
 -------------
 

@@ -5,8 +5,8 @@ If they differ, the VIP is *displaced*: a failover or a drain has moved it, or t
 announce it.  Once the annotation names the new node, the VIP stays there, and does not fail back.  The
 controller waits first, because the VIP may be about to return.
 
-Terraform and `kubectl replace` remove the annotation, because they do not know it.  The speakers then keep
-the VIP where it is, so it counts as displaced, and the annotation returns.
+If a client has removed the annotation, its last value counts.  A VIP that is on this node is treated as
+displaced from no node, so that the annotation returns.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ write with which the annotation follows the VIP.  Only a user's edit of the anno
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -36,7 +36,9 @@ class _Whereabouts:
 class MoveRecorder:
     """Notices when a VIP has left the node on which it had settled."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_preferred: Callable[[Service, str, str], bool]) -> None:
+        """`is_preferred` says whether a Service's L2Advertisements prefer the first node to the second."""
+        self._is_preferred = is_preferred
         self._services: dict[str, _Whereabouts] = {}
         self._moved_by_user: dict[str, PastMove] = {}
         """The moves that need a write of their own."""
@@ -52,7 +54,7 @@ class MoveRecorder:
         self, service: Service, announcing: str, statuses: Sequence[ServiceL2Status], now: float
     ) -> None:
         """Note where a Service is.  `announcing`: the node of all its `statuses`, or ""."""
-        annotated = service.annotations.get(NODE_ANNOTATION, "")
+        annotated = service.placed_on
         known = self._services.setdefault(service.key, _Whereabouts(annotated))
         self._moved_by_user.pop(service.key, None)
         if not announcing:
@@ -60,7 +62,7 @@ class MoveRecorder:
         if known.settled_on in ("", announcing):
             known.move = None
         elif announcing != annotated:
-            first = known.move or _read_takeover(statuses[0], known.settled_on, now)
+            first = known.move or self._read_takeover(service, statuses[0], known.settled_on, now)
             known.move = msgspec.structs.replace(first, after=announcing)
         elif service.is_pinned_by_user and known.writes < MAX_WRITES and not _has_move_to(service, annotated):
             why = f"a user set the annotation {NODE_ANNOTATION}"
@@ -69,11 +71,21 @@ class MoveRecorder:
         if announcing == annotated:
             self._services[service.key] = _Whereabouts(annotated)
 
+    def _read_takeover(self, service: Service, status: ServiceL2Status, before: str, now: float) -> PastMove:
+        """Return the move that a status reports.  Older speakers give neither time nor reason."""
+        at, why = now, status.takeover_reason
+        with suppress(ValueError):
+            at = min(parse_time(status.taken_over_at), now)
+        # A node that was only cut off has never stopped responding, so its speaker has seen no takeover.
+        if not why and self._is_preferred(service, status.node_label, before):
+            why = f"preferredNodeSelectors prefers {status.node_label}"
+        return PastMove.of(at, before, status.node_label, why or "the speaker gave no reason")
+
     def add_move(self, write: StatusWrite, service: Service) -> StatusWrite:
         """Complete the write with which the annotation follows a VIP."""
         known = self._services.get(service.key, _Whereabouts(""))
         moves = stored = service.past_moves
-        planned = known.settled_on, service.annotations.get(NODE_ANNOTATION)
+        planned = known.settled_on, service.placed_on
         if moves and (moves[0].before, moves[0].after) == planned:
             moves = moves[1:]  # the speakers have not made this move
         if known.move is not None and known.move.after == write.node:
@@ -96,11 +108,3 @@ class MoveRecorder:
 
 def _has_move_to(service: Service, node: str) -> bool:
     return any(newest.after == node for newest in service.past_moves[:1])
-
-
-def _read_takeover(status: ServiceL2Status, before: str, now: float) -> PastMove:
-    """Return the move that a status reports.  Older speakers give neither time nor reason."""
-    at = now
-    with suppress(ValueError):
-        at = min(parse_time(status.taken_over_at), now)
-    return PastMove.of(at, before, status.node_label, status.takeover_reason or "the speaker gave no reason")

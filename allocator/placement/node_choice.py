@@ -135,6 +135,12 @@ class NodeChooser:
         selection = self._select_nodes(service, pool)
         return selection is not None and node in self._find_preferred(selection, addresses).usable
 
+    def prefers(self, node: str, other: str, service: Service, pool: str) -> bool:
+        """Return whether `preferredNodeSelectors` put `node` into a better tier than `other`."""
+        selection = self._select_nodes(service, pool)
+        tiers = [tier for tier in selection.tiers if node in tier or other in tier] if selection else []
+        return len(tiers) == 2 and node in tiers[0]
+
     def is_usable(self, node: str) -> bool:
         """Return whether the node gets VIPs: it has a speaker, and is not about to leave."""
         return node in self._usable

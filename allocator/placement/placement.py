@@ -39,7 +39,7 @@ from crier.election.moves import MoveReason
 from crier.election.own_addresses import without_foreign_addresses
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
-from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
+from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.move_history import PastMove
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
@@ -65,11 +65,14 @@ class Placement:
         self._statuses: ObjectsByService[ServiceL2Status] = ObjectsByService()
         self._displaced = DisplacedVips(self.chooser)
         self._timing = MoveTiming()
-        self._recorder = MoveRecorder()
+        self._recorder = MoveRecorder(self._is_preferred)
         self._marks = ChoiceMarks()
         """Maintains a second annotation, which shows whether Crier or a user has chosen the node."""
         self._due_annotations: dict[str, str] = {}
         """The Services whose annotation must name the announcing node or a first node, with that node."""
+        self._interrupted: set[str] = set()
+        """The Services that no node has announced at some time since their annotation was last there.  A
+        speaker that started at that time knows no node for them."""
         self._due_moves: dict[str, DueMove] = {}
         """The groups that must move, by their first Service."""
         self._to_review: set[str] = set()
@@ -142,20 +145,26 @@ class Placement:
         if service is None or not addresses:
             self._forget(key)
             return
-        annotated, announcing = service.annotations.get(NODE_ANNOTATION, ""), self._announcing_node(key)
-        # `self.vips` still has the previous annotation.  If that named the announcing node, a difference now
-        # means that the annotation was edited, and not that the VIP has failed over.
-        is_edit = annotated in self.chooser.nodes and self.vips.node_of(key) == announcing
-        self.vips.put(key, addresses, annotated or announcing)
+        placed_on, announcing = service.placed_on, self._announcing_node(key)
+        previous = self.vips.node_of(key)
+        self.vips.put(key, addresses, placed_on or announcing)
         self._to_review.add(key)
         self._marks.observe(service)
         self._recorder.observe(service, announcing, self._statuses.groups.get(key, ()), now)
-        if announcing:
+        if announcing or placed_on not in ("", previous):
             self._due_annotations.pop(key, None)
-        if announcing in ("", annotated):
+        if not service.removed_node:
+            self._interrupted.discard(key)
+        elif not announcing:
+            self._interrupted.add(key)
+        if announcing in ("", service.annotations.get(NODE_ANNOTATION)):
             self._displaced.forget(key)
             return
         self._unplaced.discard(key)
+        annotated = "" if placed_on == announcing else placed_on  # "": only the annotation is missing
+        # If the previous annotation named the announcing node, a difference now means that the annotation was
+        # edited, and not that the VIP has failed over.
+        is_edit = annotated in self.chooser.nodes and previous == announcing
         if self._displaced.note_and_check_overdue(key, announcing, annotated, is_edit=is_edit, now=now):
             self._due_annotations[key] = announcing  # the last write did not take effect
 
@@ -173,6 +182,7 @@ class Placement:
         self._displaced.forget(key)
         self._marks.forget(key)
         self._recorder.forget(key)
+        self._interrupted.discard(key)
         self._due_annotations.pop(key, None)
         self._unplaced.discard(key)
         self._to_review.discard(key)
@@ -211,7 +221,7 @@ class Placement:
             return write
         with self.boundary.contain(service.key):
             return self._add_node(write, service)
-        return with_node(write, service, service.annotations.get(NODE_ANNOTATION, ""))
+        return with_node(write, service, service.placed_on)
 
     def _add_node(self, write: StatusWrite, service: Service) -> StatusWrite:
         key, annotated = service.key, service.annotations.get(NODE_ANNOTATION, "")
@@ -283,8 +293,8 @@ class Placement:
 
     def _place_late(self, service: Service) -> None:
         """Choose a node for a Service that could not get one together with its address."""
-        addresses, pool = self._read_addresses(service), service.annotations.get(ALLOCATED_FROM, "")
-        if node := self._choose(service, addresses, pool, "").node:
+        addresses, pool = self._read_addresses(service), self._find_pool(service)
+        if addresses and (node := self._choose(service, addresses, pool, "").node):
             self._unplaced.discard(service.key)
             self._due_annotations[service.key] = node
             self.vips.put(service.key, addresses, node)
@@ -349,15 +359,33 @@ class Placement:
 
     def _may_move(self, service: Service, node: str) -> bool:
         addresses = self.vips.addresses_of(service.key)
-        configuration = self.chooser.configuration
-        pool = configuration.pools.pool_containing(parse_address(addresses[0])) if configuration else None
-        return pool is not None and self.chooser.may_move_to(node, service, addresses, pool.name)
+        return self.chooser.may_move_to(node, service, addresses, self._find_pool(service))
+
+    def _is_preferred(self, service: Service, node: str, other: str) -> bool:
+        return self.chooser.prefers(node, other, service, self._find_pool(service))
+
+    def _find_pool(self, service: Service) -> str:
+        """Return the pool of a Service's VIPs, or "".  The annotation with its name may be missing."""
+        address, configuration = self.vips.addresses_of(service.key)[0], self.chooser.configuration
+        pool = configuration.pools.pool_containing(parse_address(address)) if configuration else None
+        return pool.name if pool else ""
 
     def take_writes(
-        self, services: Mapping[str, Service], blocked: AbstractSet[str], limit: int, now: float
+        self,
+        services: Mapping[str, Service],
+        blocked: AbstractSet[str],
+        limit: int,
+        now: float,
+        paused: AbstractSet[str] = frozenset(),
     ) -> list[StatusWrite]:
-        """Return at most `limit` writes that change only the annotation, for no Service in `blocked`."""
+        """Return at most `limit` writes that change only the annotation, for no Service in `blocked`.
+
+        `paused`: the Services that get only urgent writes.  Call `observe` at the end of a pause.
+        """
         limit = max(0, limit)
+        for key in self._due_annotations.keys() & paused:
+            if key in services and not self._is_urgent(services[key], self._due_annotations[key]):
+                del self._due_annotations[key]
         writes = self._take_due_annotations(services, blocked, limit)
         blocked = blocked | {write.service for write in writes} if writes else blocked
         writable = (group_key for group_key in self._due_moves if group_key not in blocked)
@@ -367,8 +395,12 @@ class Placement:
                     writes += islice(self._start_move(group_key, services, blocked, now), limit - len(writes))
         for source in (self._recorder, self._marks):
             blocked = blocked | {write.service for write in writes} if writes else blocked
-            writes += source.take_writes(services, blocked, limit - len(writes))
+            writes += source.take_writes(services, blocked | paused, limit - len(writes))
         return writes
+
+    def _is_urgent(self, service: Service, node: str) -> bool:
+        """Return whether a write of this node tells the speakers something new."""
+        return service.placed_on not in ("", node) or service.key in self._interrupted
 
     def _take_due_annotations(
         self, services: Mapping[str, Service], blocked: AbstractSet[str], limit: int
@@ -384,15 +416,19 @@ class Placement:
             node, service = self._due_annotations.pop(key), services.get(key)
             if service is None or not service.ingress_ips:
                 continue
-            annotated = service.annotations.get(NODE_ANNOTATION, "")
-            if annotated in nodes and annotated != node:
-                writes.append(make_node_write(service, node, events.node_changed(key, annotated, node)))
-            elif annotated and annotated != node:
-                event = events.node_refused(key, annotated, "there is no such node", node)
-                writes.append(make_node_write(service, node, event))
-            elif not annotated:
-                writes.append(make_node_write(service, node))
-        return [self._recorder.add_move(write, services[write.service]) for write in writes]
+            if service.annotations.get(NODE_ANNOTATION) != node:
+                write = make_node_write(service, node, *self._explain_new_node(service, node))
+                write = replace(write, is_urgent=self._is_urgent(service, node))
+                writes.append(self._recorder.add_move(write, service))
+                self._interrupted.discard(key)
+        return writes
+
+    def _explain_new_node(self, service: Service, node: str) -> list[events.ServiceEvent]:
+        if service.placed_on in ("", node):
+            return []
+        if service.placed_on in self.chooser.nodes:
+            return [events.node_changed(service.key, service.placed_on, node)]
+        return [events.node_refused(service.key, service.placed_on, "there is no such node", node)]
 
     def _start_move(
         self, group_key: str, services: Mapping[str, Service], blocked: AbstractSet[str], now: float
@@ -412,7 +448,8 @@ class Placement:
             self._timing.note_move_to_pods(group_key, self.endpoints.find_pod_nodes(group))
         before = self.vips.node_of(group_key)
         for service in sorted((services[key] for key in group), key=lambda each: (each.created, each.key)):
-            yield _write_move(service, before, move, now)
+            if self._read_addresses(service):  # another load balancer may have emptied its status
+                yield replace(_write_move(service, before, move, now), is_urgent=True)
 
 
 def _read_reason(statuses: Iterable[ServiceL2Status]) -> MoveReason | None:

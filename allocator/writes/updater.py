@@ -2,7 +2,8 @@
 
 A second load balancer, such as K3s's ServiceLB, may keep overwriting a status.  Then the updater first writes
 that one's addresses beside Crier's.  If that is undone too, it pauses the writes to this Service, and reports
-the other client in an Event.  `OverwriteDetector` decides when.
+the other client in an Event.  `OverwriteDetector` decides when.  The same pause limits the repairs of
+annotations that an operator removes, but delays no move.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.events import Recorder, Reference
-from crier.kube.model.announcement import WHY
+from crier.kube.model.announcement import REMOVED_BY, WHY
+from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service
 from crier.kube.resources import (
     SERVICES,
@@ -50,6 +52,8 @@ class ServiceUpdater:
         """`services` is the watch's live copy.  `wake` lets the controller reconcile again."""
         self.queue = WriteQueue(api, services, written=self._on_written, refused=self._on_refused, wake=wake)
         self.overwrites = OverwriteDetector()
+        self._urgent_overwrites = OverwriteDetector()
+        """Pauses urgent writes that have no effect, as with a webhook that drops the annotation."""
         self.writes = 0
         self.paused_until: dict[str, float] = {}
         """For each paused Service, the Unix time at which to reconcile it again."""
@@ -70,12 +74,19 @@ class ServiceUpdater:
         with_foreign = replace(write, foreign_entries=foreign)
         if overwrites.keeps_foreign_addresses(key) and is_already_applied(with_foreign, service):
             return
-        if pause := overwrites.find_pause(key, write.content, now):
-            self.paused_until[key] = pause.until
+        detector, content = self._choose_detector(write)
+        if pause := detector.find_pause(key, content, now):
+            self.paused_until[key] = min(pause.until, self.paused_until.get(key, pause.until))
             if pause.is_new:
-                self._nursery.start_soon(self._report_overwriting, key, pause)
+                self._nursery.start_soon(self._report_overwriting, write, pause)
         else:
             self.queue.put(with_foreign if overwrites.keeps_foreign_addresses(key) else write, received_at)
+
+    def _choose_detector(self, write: StatusWrite) -> tuple[OverwriteDetector, object]:
+        """Return the detector for this kind of write, and the content by which it recognizes a repetition."""
+        if write.is_urgent:
+            return self._urgent_overwrites, (write.uid, write.node)
+        return self.overwrites, write.content
 
     def retry_without_foreign_addresses(self) -> None:
         """Let `end_pauses` return the Services with foreign addresses, whose load balancer may be gone."""
@@ -87,16 +98,21 @@ class ServiceUpdater:
             del self.paused_until[key]
         return ended
 
-    async def _report_overwriting(self, service: str, pause: Pause) -> None:
+    async def _report_overwriting(self, write: StatusWrite, pause: Pause) -> None:
         """Record an event that names the other client.  Only the Service's managedFields contain its name."""
-        namespace, _, name = service.partition("/")
+        key, service = write.service, self._services.get(write.service)
+        namespace, _, name = key.partition("/")
         try:
             document = await self._api.get(SERVICES, name, namespace=namespace)
-        except ApiError as problem:
-            log.warning("other_writer_not_found", service=service, error=problem)
+            service = Service.decode(document)
+        except (ApiError, DecodeError) as problem:
+            log.warning("other_writer_not_found", service=key, error=problem)
             document = b""
-        writer, seconds = name_last_writer(document), max(0.0, pause.until - self._now())
-        self.report(events.status_overwritten(service, pause.undone, writer, seconds))
+        seconds = max(0.0, pause.until - self._now())
+        if service is not None and service.ingress_ips == write.addresses:
+            self.report(events.annotations_removed(key, pause.undone, service.managers, seconds))
+        else:
+            self.report(events.status_overwritten(key, pause.undone, name_last_writer(document), seconds))
 
     def _on_written(self, write: StatusWrite, seconds: float, other_writer: str) -> bool:
         """Record a successful write.  Return whether other Services can get an address now.
@@ -105,7 +121,8 @@ class ServiceUpdater:
         the addresses in the status by its own, or "".
         """
         self.writes += 1
-        self.overwrites.record_write(write.service, write.content, self._now())
+        detector, content = self._choose_detector(write)
+        detector.record_write(write.service, content, self._now())
         log.info(
             "service_written",
             service=write.service,
@@ -144,6 +161,5 @@ class ServiceUpdater:
         if service is None:
             return False
         about = Reference("v1", "Service", service.namespace, service.name, service.uid)
-        return self._recorder.record(
-            about, event.type, event.reason, event.message, {WHY: event.summary} if event.summary else {}
-        )
+        facts = {name: text for name, text in ((WHY, event.summary), (REMOVED_BY, event.removed_by)) if text}
+        return self._recorder.record(about, event.type, event.reason, event.message, facts)

@@ -6,9 +6,8 @@ Services that share an address must be on the same node.  The controller writes 
 of them, but one after the other.  Until then, the annotation of the oldest of them counts for all.  So users
 who share the address of an older Service cannot move it.
 
-Some clients remove all annotations that they do not know, for example Terraform and `kubectl replace`.  The
-controller writes the annotation again after some seconds.  Until then, the last one counts.  Otherwise the
-VIP would move, and all of its connections would be reset.
+Operators and Terraform remove the annotations that they do not know, and that must not move a VIP.  So the
+last annotation still counts.  A speaker that starts meanwhile takes the node that announces the Service.
 """
 
 from __future__ import annotations
@@ -17,8 +16,8 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from crier.election.shared_addresses import SharedAddresses
-from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.service import Service
+from crier.kube.model.wire import NO_LABELS
 
 
 class _Annotation(NamedTuple):
@@ -38,12 +37,20 @@ class AnnotatedNodes:
         self._nodes: dict[str, str] = {}
         """The annotation that counts for each of these Services."""
 
-    def update(self, changed: Iterable[str], services: Mapping[str, Service]) -> set[str]:
-        """Read the changed Services again.  Return all Services that have another node now."""
+    def update(
+        self,
+        changed: Iterable[str],
+        services: Mapping[str, Service],
+        announcing: Mapping[str, str] = NO_LABELS,
+    ) -> set[str]:
+        """Read the changed Services again.  Return all Services that have another node now.
+
+        `announcing`: the node that counts for each Service without an annotation.
+        """
         affected: set[str] = set()
         changed_addresses: set[str] = set()
         for key in changed:
-            addresses, annotation = _read(services.get(key))
+            addresses, annotation = _read(services.get(key), announcing.get(key, ""))
             old_addresses = self._shared.addresses(key)
             old_annotation = self._annotations.get(key, _Annotation())
             is_same_service = addresses == old_addresses and annotation.created == old_annotation.created
@@ -71,9 +78,9 @@ class AnnotatedNodes:
         return self._nodes.get(service, "")
 
 
-def _read(service: Service | None) -> tuple[tuple[str, ...], _Annotation]:
+def _read(service: Service | None, announcing: str) -> tuple[tuple[str, ...], _Annotation]:
     """Return a Service's addresses and its annotation.  Both are empty if it has no address."""
     if service is None or not service.is_load_balancer or not any(service.ingress_ips):
         return (), _Annotation()
     addresses = tuple(dict.fromkeys(filter(None, service.ingress_ips)))
-    return addresses, _Annotation(service.created, service.annotations.get(NODE_ANNOTATION, ""))
+    return addresses, _Annotation(service.created, service.placed_on or announcing)

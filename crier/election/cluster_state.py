@@ -20,6 +20,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.pool import Pool, PoolIndex, PoolObject, ResolvePools, read_pools
 from crier.kube.model.service import Service
+from crier.kube.model.states import ServiceL2Status
 from crier.policy.other_hosts import AddressUser
 
 
@@ -89,6 +90,8 @@ class ClusterView:
     """The subnets of each node that contain an address of a pool.  Omits nodes whose subnets are unknown."""
     changes: ChangeSet | None = field(default=None, compare=False)
     """The changes since the previous view; None if they are unknown."""
+    announcing: Mapping[str, str] = field(default_factory=dict)
+    """The node that announces each Service.  Only a program's first view has them; see `AnnotatedNodes`."""
 
     def changed_services(self, since: int | None) -> AbstractSet[str] | None:
         """Return the Services that changed since the `ClusterView` number `since`, or None if unknown."""
@@ -154,6 +157,11 @@ def group_by_service(objects: Iterable[T]) -> dict[str, tuple[T, ...]]:
         if obj.service_key:
             groups.setdefault(obj.service_key, []).append(obj)
     return {service: _sorted_by_name(group) for service, group in groups.items()}
+
+
+def find_announcing_nodes(statuses: Iterable[ServiceL2Status]) -> dict[str, str]:
+    """Return the node of each announced Service, unless its speaker follows MetalLB's election."""
+    return {each.service_key: each.node or each.node_label for each in statuses if not each.is_unplaced}
 
 
 def _sorted_by_name(objects: Iterable[T]) -> tuple[T, ...]:

@@ -19,14 +19,14 @@ from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.conflicts import DUPLICATES_CHECK, advise_freeing_address, explain_other_host
 from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, merge_findings
 from crier.diagnosis.legacy_messages import read_remedy
-from crier.diagnosis.overwritten import find_overwritten_services
+from crier.diagnosis.overwritten import find_annotation_removers, find_overwritten_services
 from crier.diagnosis.spread import plan_rebalancing
 from crier.diagnosis.vips import VipLine
 from crier.election.candidates import find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.addresses import parse_valid_addresses
-from crier.kube.model.annotations import ALLOW_SHARED_IP, PREFIX, SHARE_ACROSS_NAMESPACES
+from crier.kube.model.annotations import ALLOW_SHARED_IP, IGNORE_ADVICE, PREFIX, SHARE_ACROSS_NAMESPACES
 from crier.ops.remedies import Remedy, edit_service, format_command
 from crier.ops.text import short_list
 from crier.policy.cluster_networks import find_pod_ranges
@@ -241,6 +241,18 @@ def other_load_balancers(survey: Survey) -> Iterator[Finding]:
         "Service",
         ((key, Finding("error", text, remedy, grade="seen", explains=explains)) for key, text in overwritten),
     )
+
+
+@check("removed-annotations")
+def removed_annotations(survey: Survey) -> Iterator[Finding]:
+    """Report Services whose annotations an operator keeps removing.  Their VIPs still work."""
+    findings = []
+    for key, client in sorted(find_annotation_removers(survey.cluster).items()):
+        text = (
+            f"a tool, {client}, keeps removing Crier's annotations, so pins and the history of moves are lost"
+        )
+        findings.append((key, Finding("warning", text, Remedy(IGNORE_ADVICE), grade="seen")))
+    return merge_findings("Service", findings)
 
 
 @check("spread")

@@ -103,6 +103,11 @@ DRAIN_ANNOTATION: Final = _declare("crier.dev/drain", kind="Node")
 
 # The end of the table.
 
+IGNORE_ADVICE: Final = (
+    f"make it ignore {ALLOCATED_FROM} and the annotations under crier.dev, placement.crier.dev and "
+    "probe.crier.dev (docs/guides/gitops.md)"
+)
+"""What to do about a tool that removes the annotations which the controller writes."""
 BOOKKEEPING_KINDS: Final = frozenset(
     {
         "ConfigurationState",

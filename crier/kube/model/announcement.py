@@ -18,7 +18,9 @@ ENDED: Final = "notAnnounced"
 NODE: Final = "crier.dev/node"
 PROTOCOL: Final = "crier.dev/protocol"
 WHY: Final = "crier.dev/why"
-LENGTHS: Final[Mapping[str, int]] = {NODE: 253, PROTOCOL: 16, WHY: 1000}
+REMOVED_BY: Final = "crier.dev/removed-by"
+"""On the controller's Event about undone writes: the client, if that has undone only annotations."""
+LENGTHS: Final[Mapping[str, int]] = {NODE: 253, PROTOCOL: 16, WHY: 1000, REMOVED_BY: 200}
 """The annotations, and the largest number of characters that is read of each."""
 
 

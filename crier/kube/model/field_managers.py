@@ -1,4 +1,4 @@
-"""Reads from a Service's `metadata.managedFields` whether a user has set its annotation `crier.dev/node`.
+"""Reads from a Service's `metadata.managedFields` who maintains it, and who has set `crier.dev/node`.
 
 The annotation names the node that announces the Service's addresses.  Both the controller and users write it,
 and the controller must not move an address that a user has *pinned*.  The API server notes which client, or
@@ -39,24 +39,37 @@ class _MetadataWire(msgspec.Struct, frozen=True):
 
 class _FieldsWire(msgspec.Struct, frozen=True):
     metadata: _MetadataWire = msgspec.field(default=_MetadataWire(), name="f:metadata")
+    spec: msgspec.Raw = msgspec.field(default=msgspec.Raw(), name="f:spec")
 
 
 class _EntryWire(msgspec.Struct, frozen=True):
     manager: str = ""
+    subresource: str = ""
     fields: _FieldsWire = msgspec.field(default=_FieldsWire(), name="fieldsV1")
 
 
 _DECODER: Final = msgspec.json.Decoder(list[_EntryWire])
 
 
+def _decode(managed_fields: msgspec.Raw) -> list[_EntryWire]:
+    try:
+        return _DECODER.decode(managed_fields)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return []
+
+
+def list_managers(managed_fields: msgspec.Raw) -> tuple[str, ...]:
+    """Return the other clients that have written more than the status, first that with most of the spec."""
+    entries = sorted(_decode(managed_fields), key=lambda entry: -len(entry.fields.spec))
+    names = (entry.manager for entry in entries if not entry.subresource)
+    return tuple(name for name in names if name not in ("", OWN_MANAGER))
+
+
 def is_pinned_by_user(annotations: Mapping[str, str], managed_fields: msgspec.Raw) -> bool:
     """Return whether a user has chosen the Service's node.  In doubt, the choice is a user's."""
     if not (node := annotations.get(NODE_ANNOTATION)):
         return False
-    try:
-        entries = _DECODER.decode(managed_fields)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        entries = []
+    entries = _decode(managed_fields)
     wrote_node = {entry.manager for entry in entries if entry.fields.metadata.annotations.node}
     if annotations.get(CHOSEN_NODE_ANNOTATION) != node:
         # A user has changed the node, or a release of Crier without the second annotation has written it.

@@ -27,7 +27,7 @@ from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.annotations import read_choice
 from crier.kube.model.avoided_nodes import AvoidedNode, parse_avoided
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.field_managers import is_pinned_by_user
+from crier.kube.model.field_managers import is_pinned_by_user, list_managers
 from crier.kube.model.wire import NO_LABELS, Namespaced, select_labels
 
 _NULL: Final = msgspec.Raw(b"null")
@@ -168,6 +168,10 @@ class Service(Namespaced):
     """The addresses in status.loadBalancer.ingress. An entry with a host name instead of an address is ""."""
     is_pinned_by_user: bool = False
     """True if a user, and not Crier, has set the annotation `crier.dev/node`."""
+    removed_node: str = ""
+    """The last value of that annotation, if a client has removed it.  See `remember_placement`."""
+    managers: tuple[str, ...] = ()
+    """The clients that maintain it, the main one first.  Only `decode` sets them."""
     history: str = ""
     """The annotation with its last moves.  Speakers do not keep it."""
     resource_version: str = ""
@@ -184,6 +188,11 @@ class Service(Namespaced):
     def has_local_policy(self) -> bool:
         """True with externalTrafficPolicy Local: only nodes with an endpoint may announce the Service."""
         return self.external_traffic_policy == "Local"
+
+    @property
+    def placed_on(self) -> str:
+        """The node that the annotation `crier.dev/node` names, or named until its removal; "" if unknown."""
+        return self.annotations.get(known_annotations.NODE_ANNOTATION) or self.removed_node
 
     @property
     def range_ports(self) -> frozenset[tuple[str, int]]:
@@ -223,6 +232,26 @@ class Service(Namespaced):
         """Its last moves, the newest first."""
         return move_history.parse_history(self.history, self.uid)
 
+    def remember_placement(self, earlier: Service) -> Service:
+        """Return this version of the Service with the placement that a client has removed since `earlier`.
+
+        Call it for each event of a watch: an operator removes annotations within milliseconds, so a program
+        that reads only the newest version would miss a move.
+        """
+        if self.uid != earlier.uid or set(self.ingress_ips).isdisjoint(earlier.ingress_ips):
+            return self
+        service = self
+        if earlier.placed_on and not self.placed_on:
+            service = replace(service, removed_node=earlier.placed_on)
+        # A user who removes only the avoided nodes wants another try.  A tool removes the chosen node, too.
+        avoided = known_annotations.AVOIDED_NODES_ANNOTATION
+        is_stripped = known_annotations.CHOSEN_NODE_ANNOTATION not in self.annotations
+        if avoided in earlier.annotations and is_stripped and not self.is_pinned_by_user:
+            service = replace(
+                service, annotations={avoided: earlier.annotations[avoided], **self.annotations}
+            )
+        return service
+
     def format_history_with(self, move: move_history.PastMove) -> str:
         return move_history.format_history((move, *self.past_moves), self.uid)
 
@@ -241,6 +270,7 @@ class Service(Namespaced):
         return replace(
             _decode_bounded_fields(meta, spec, status),
             load_balancer_ip=spec.load_balancer_ip or "",
+            managers=list_managers(meta.managed_fields),
             external_ips=spec.external_ips or (),
             source_ranges=wire.decode(_RANGES, spec.load_balancer_source_ranges) or (),
             selector=spec.selector or NO_LABELS,

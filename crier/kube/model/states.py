@@ -66,6 +66,7 @@ MAX_LISTED: Final = 16
 """Limit for the nodes or clients in one of these annotations."""
 TAKEN_OVER_AT_ANNOTATION: Final = "crier.dev/taken-over-at"
 TAKEOVER_REASON_ANNOTATION: Final = "crier.dev/takeover-reason"
+UNPLACED_ANNOTATION: Final = "crier.dev/unplaced"
 
 RECONCILED: Final = "Reconciled"
 CONFIGURATION_ERROR: Final = "ConfigurationError"
@@ -276,6 +277,8 @@ class ServiceL2Status(ServiceStatus):
     taken_over_at: str = ""
     takeover_reason: str = ""
     """When (RFC 3339) and why the node has taken the VIPs over, if they were placed on another node."""
+    is_unplaced: bool = False
+    """True if the node got the VIPs by MetalLB's election, as during a migration."""
 
     @classmethod
     def decode(cls, data: bytes) -> ServiceL2Status:
@@ -293,6 +296,7 @@ class ServiceL2Status(ServiceStatus):
             answered_before_by=annotations.get(ANSWERED_BEFORE_ANNOTATION, ""),
             taken_over_at=annotations.get(TAKEN_OVER_AT_ANNOTATION, "")[:MAX_WHY],
             takeover_reason=annotations.get(TAKEOVER_REASON_ANNOTATION, "")[:MAX_WHY],
+            is_unplaced=UNPLACED_ANNOTATION in annotations,
         )
 
 

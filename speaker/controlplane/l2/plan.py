@@ -234,12 +234,14 @@ class L2Planner:
         """Return the Services that may differ from the last plan; all of them with a new configuration."""
         changed = view.changed_services(self._planned_view_number)
         self._planned_view_number = view.number
-        if changed is None:  # this is the first view, or one was skipped
-            changed = view.services.keys() | self._plan.services.keys()
-        sharing_their_addresses = self._annotated_nodes.update(changed, view.services)
         has_new_election = view.metallb_election != self._metallb_election
+        if has_new_election:  # MetalLB's election moves VIPs, so their nodes at the start no longer count
+            self._annotated_nodes = AnnotatedNodes()
+        if changed is None or has_new_election:  # None: this is the first view, or one was skipped
+            changed = view.services.keys() | self._plan.services.keys()
+        sharing_their_addresses = self._annotated_nodes.update(changed, view.services, view.announcing)
         self._metallb_election = view.metallb_election
-        if self._update_configuration(view) or has_new_election:
+        if self._update_configuration(view):
             return view.services.keys() | self._plan.services.keys()
         return changed | sharing_their_addresses
 

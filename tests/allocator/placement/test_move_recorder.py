@@ -8,6 +8,7 @@ import pytest
 
 from allocator.placement.annotating import MAX_WRITES
 from allocator.placement.displaced import MOVE_TIMEOUT, SETTLE_DELAY
+from crier.kube.model.node import Node
 from crier.kube.model.timestamps import format_time
 from tests.allocator.placement.world import World, world_with_web_on_node_1
 
@@ -119,3 +120,16 @@ def test_a_waiting_entry_does_not_undo_the_users_next_change(world: World, chang
     world.report_owner("web", "node-3")
     change(world)
     assert not world.lose_writes()
+
+
+def test_a_preference_explains_a_return_for_which_the_speaker_has_no_reason(world: World) -> None:
+    preferred = [{"weight": 1, "preference": {"matchLabels": {"fast": "yes"}}}]
+    nodes = Node(name="node-1", labels={"fast": "yes"}), Node(name="node-2")
+    world.configure(*nodes, preferredNodeSelectors=preferred)
+    for owner in ("node-2", "node-1"):
+        world.report_owner("web", owner)
+        world.wait(SETTLE_DELAY)
+    assert history(world) == [
+        "node-2 node-1: preferredNodeSelectors prefers node-1",
+        "node-1 node-2: the speaker gave no reason",
+    ]

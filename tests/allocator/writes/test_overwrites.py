@@ -129,10 +129,12 @@ async def test_the_controller_stops_to_fight_and_names_the_other_client(
                 ((name, message, _),) = cluster.events_with("StatusOverwritten")
                 document = await cluster.api.get(SERVICES, "s", namespace="default")
                 assert name == "s"
-                assert message.startswith(f"{name_last_writer(document)} undid 3 writes")
-                assert "If it only removes annotations" in message  # its advice
-                # The Event can name the client only if the API server has put it into managedFields.
-                assert ("other-lb" in str(document)) == ('The client "other-lb"' in message)
+                if address:
+                    assert message.startswith(f"{name_last_writer(document)} undid 3 writes")
+                    # The Event can name the client only if the API server has put it into managedFields.
+                    assert ("other-lb" in str(document)) == ('The client "other-lb"' in message)
+                assert ("loadBalancerClass" in message) == bool(address)
+                assert ("make it ignore" in message) != bool(address)
                 before = controller.updater.writes
                 await cluster.rest()
                 assert controller.updater.writes == before == 3  # no fourth write during the pause

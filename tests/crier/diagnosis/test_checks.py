@@ -418,13 +418,13 @@ def test_a_drain_annotation_that_is_no_address() -> None:
 
 
 def test_another_load_balancer_that_replaces_the_addresses() -> None:
-    """The controller's Event counts for 15 s, and for 600 s while the status has a foreign address."""
+    """The controller's Event counts for 600 s, but only while the status has a foreign address."""
     state = cluster()
     text = "kube-vip undid 3 writes of this Service's status or annotations.  The next write waits 10 s."
     web = state.services["default/web"]
     foreign = replace(web, ingress_ips=("192.0.2.99",))
     for service, age, expected in (
-        (web, 5, True), (web, 60, False), (foreign, 60, True), (foreign, 6000, False),
+        (web, 5, False), (web, 60, False), (foreign, 60, True), (foreign, 6000, False),
     ):  # fmt: skip
         seen = event("default/web", "StatusOverwritten", text, format_time(state.read_at - age))
         found = [
@@ -443,6 +443,7 @@ def test_another_load_balancer_that_replaces_the_addresses() -> None:
 def test_the_controller_passes_the_summary_of_its_event() -> None:
     # The controller's Event for 3 undone writes and a pause of 10 s.  Its `facts` count, not its message.
     state, written = cluster(), status_overwritten("default/web", 3, "kube-vip", 10)
+    state = replace(state, services={"default/web": replace(state.services["default/web"], ingress_ips=())})
     seen = event(
         written.service,
         written.reason,

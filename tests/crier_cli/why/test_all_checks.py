@@ -68,7 +68,9 @@ def sending(*, has_component: bool) -> ClusterState:
 
 
 def overwritten() -> ClusterState:
-    return cluster(events=(event(KEY, "StatusOverwritten", "it was replaced", format_time(AT)),))
+    state = cluster(events=(event(KEY, "StatusOverwritten", "it was replaced", format_time(AT)),))
+    web = state.services[KEY]
+    return replace(state, services={KEY: replace(web, ingress_ips=(*web.ingress_ips, "203.0.113.9"))})
 
 
 ERRORS: dict[str, Callable[[], ClusterState]] = {
