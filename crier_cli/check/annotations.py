@@ -134,6 +134,16 @@ def _check_values(kind: str, annotations: Fields) -> Iterator[Remark]:
             yield Remark(annotations.lines[key], cause, 'write "true" there, or remove both')
 
 
+def find_pin(service: Fields) -> Iterator[Remark]:
+    """Find a pin in a Service's manifest.  An exported Service that only has Crier's own choice has none."""
+    annotations, key = get_mapping(service, "metadata", "annotations"), names.NODE_ANNOTATION
+    node = str(annotations.get(key) or "")
+    if node and node != annotations.get(names.CHOSEN_NODE_ANNOTATION):
+        why = "a failover rewrites it, so the next apply moves the VIP back, or fails with a conflict"
+        fix = "use preferredNodeSelectors in an L2Advertisement instead (docs/guides/choosing-nodes.md)"
+        yield Remark(annotations.lines[key], f"{_ANNOTATIONS}: {key} pins the VIP, but {why}", fix)
+
+
 def find_useless_gateways(document: Fields, pool: Pool) -> Iterator[Remark]:
     """Find routers in a pool's annotation `crier.dev/gateways` whose IP family the pool does not have."""
     annotations, key = get_mapping(document, "metadata", "annotations"), names.GATEWAYS_ANNOTATION

@@ -24,6 +24,7 @@ from allocator.features.webhook import conversion
 from allocator.features.webhook.admission import DECODERS
 from allocator.status.document import OTHER_POOL
 from crier.kube import resources as api
+from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.bgppeer import BASIC_AUTH, read_bgp_peers
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.namespace import Namespace
@@ -34,6 +35,7 @@ from crier.kube.model.service import Service
 from crier.kube.model.wire import ConfigMetaWire
 from crier.ops.text import escape_and_cut
 from crier_cli.check.annotations import (
+    find_pin,
     find_unsupported_failover,
     find_useless_annotations,
     find_useless_gateways,
@@ -107,6 +109,7 @@ class Checker:
         pools = self._check_pools()
         self._check_configuration(pools)
         ServiceChecker(self._manifests, pools).check()
+        self._check_pins()
         if self._uses_frr_k8s:
             for source in self._manifests.sources[api.BGP_PEERS].values():
                 self._manifests.warn(source, find_unsupported_failover(source.document, source.decoded))
@@ -116,6 +119,13 @@ class Checker:
                 source, cause, fix, error=not self._manifests.sources[api.IP_ADDRESS_POOLS], line=line
             )
         return sorted(set(self._manifests.findings))
+
+    def _check_pins(self) -> None:
+        """Warn of each pin, unless a finding already says that it has no effect."""
+        known = {(each.file, each.line) for each in self._manifests.findings if NODE_ANNOTATION in each.cause}
+        for source in self._manifests.sources[api.SERVICES].values():
+            pins = (pin for pin in find_pin(source.document) if (source.file, pin.line) not in known)
+            self._manifests.warn(source, pins)
 
     def _add(self, file: str, document: Any) -> None:
         """Check one YAML document, which may be an object, a list of objects, or a kind such as `List`."""

@@ -14,6 +14,7 @@ from typing import Final, Literal
 
 from allocator.config.validation import validate
 from crier.inspect.objects import read_flag_value
+from crier.kube.model.annotations import IGNORE_ADVICE
 from crier.kube.model.distributions import GUIDE, choose_for_cluster
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service
@@ -30,6 +31,8 @@ from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.workloads import NEWEST, OLDEST, Version, Workload
 
 _FIX_FIELD: Final = "correct the field; docs/reference/settings.md lists the valid values"
+_TERRAFORM: Final = ("HashiCorp", "Terraform", "terraform-provider-kubernetes")
+"""How the field managers of the Kubernetes provider begin, also with OpenTofu."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +70,9 @@ def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[C
             "warning", str(name), cause, "move it there, unless another installation uses it"
         )
     for service in services:
+        if any(manager.startswith(_TERRAFORM) for manager in service.managers):
+            cause = "Terraform manages it, and may show Crier's annotations as a change in every plan"
+            yield ClusterFinding("warning", f"Service {service.key}", cause, IGNORE_ADVICE)
         for cause in explain_useless_annotations(service):
             yield ClusterFinding(
                 "warning", f"Service {service.key}", cause, "correct or remove the annotation"

@@ -463,3 +463,12 @@ def test_failover_by_gossip_without_effect(value: str, mode: str, words: str) ->
     )
     found = [(each.line, words in each.cause) for each in check(router + speakers)]
     assert found == ([(4, True)] if words else [])
+
+
+def test_a_pin_gets_a_warning_but_an_exported_choice_of_the_controller_does_not() -> None:
+    (found,) = check(service("web", meta="annotations: {crier.dev/node: a}"))
+    assert (found.severity, found.line) == ("warning", 4)
+    assert "preferredNodeSelectors" in found.fix
+    assert not check(
+        service("web", meta="annotations: {crier.dev/node: a, placement.crier.dev/chosen-node: a}")
+    )

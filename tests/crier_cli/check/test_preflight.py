@@ -499,3 +499,19 @@ def test_an_addon_that_can_remove_crier_is_named(distribution, words):
     (found,) = preflight(nodes=(node("n1", distribution=distribution),)).findings
     assert found.severity == "warning"
     assert words in found.cause
+
+
+@pytest.mark.parametrize(("manager", "is_listed"), [("HashiCorp", True), ("terraform-provider-helm", False)])
+def test_services_of_terraform_are_listed(manager: str, is_listed: bool) -> None:
+    entries = [
+        {"manager": "controller", "subresource": "status"},
+        {"manager": "kubectl-label"},
+        {"manager": manager, "fieldsV1": {"f:spec": {"f:type": {}}}},
+    ]
+    metadata = {"name": "web", "namespace": "default", "managedFields": entries}
+    managers = Service.decode(json.dumps({"metadata": metadata}).encode()).managers
+    assert managers == (manager, "kubectl-label")
+    findings = preflight(service("web", "192.0.2.1", managers=managers)).findings
+    assert [each.object for each in findings if "gitops.md" in each.fix] == [
+        "Service default/web"
+    ] * is_listed
