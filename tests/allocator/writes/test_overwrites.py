@@ -29,6 +29,7 @@ from allocator.writes.overwrites import (
 )
 from crier.kube.client import PatchType
 from crier.kube.model.annotations import ALLOCATED_FROM
+from crier.kube.model.announcement import REMOVED_BY
 from crier.kube.resources import CONFIGURATION_STATES, SERVICES
 from tests.allocator.clusters import SYSTEM, Cluster, open_controller
 from tests.allocator.conftest import OpenCluster
@@ -135,6 +136,7 @@ async def test_the_controller_stops_to_fight_and_names_the_other_client(
                     assert ("other-lb" in str(document)) == ('The client "other-lb"' in message)
                 assert ("loadBalancerClass" in message) == bool(address)
                 assert ("make it ignore" in message) != bool(address)
+                assert (REMOVED_BY in str(dict(cluster.events.objects))) != bool(address)
                 before = controller.updater.writes
                 await cluster.rest()
                 assert controller.updater.writes == before == 3  # no fourth write during the pause
