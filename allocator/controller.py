@@ -15,7 +15,7 @@ A long pass runs in batches (`allocator/steps.py`), so other tasks run at each `
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from functools import partial
 from itertools import chain
@@ -105,6 +105,7 @@ class Controller:
         )
         self._labels = SelectedLabels()
         self.services = self._labels.mirror(Service.decode_for_controller, keep_changes=True)
+        self.services.merge = Service.remember_placement
         self.namespaces = self._labels.mirror(Namespace.decode_selected)
         self.pools: Mirror[PoolObject] = Mirror(PoolObject.decode)
         self.nodes: Mirror[Node] = Mirror(Node.decode)
@@ -154,6 +155,15 @@ class Controller:
     def synced(self) -> bool:
         """True after the first reconciliation.  Before it, the controller has read all objects."""
         return self.reconciliations > 0
+
+    def list_expected_vips(self) -> Iterator[tuple[str, str]]:
+        """Yield the Service and the address of each VIP that has ready pods, and so must be announced."""
+        # A node's own address needs no announcement.
+        node_entries = {str(address) for address in self.allocator.table.avoided.node_entries}
+        for key in self._pass_services:
+            addresses = self._placement.vips.addresses_of(key)
+            if addresses and self._placement.endpoints.find_pod_nodes([key]).ready:
+                yield from ((key, address) for address in addresses if address not in node_entries)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch the cluster, and reconcile after each change.  Never returns.
@@ -348,16 +358,20 @@ class Controller:
     ) -> Steps[None]:
         """Queue the planned statuses with their nodes, then the writes that change only a VIP's node."""
         services, placement = self._pass_services, self._placement
+        queued = set()
         for write in plan.writes:
             service, received_at = (
                 services[write.service],
                 changes.received_at.get(write.service, monotonic()),
             )
             self.updater.send(placement.add_node_to_write(write, service), service, received_at, now)
+            if write.service in self.updater.queue.busy:
+                queued.add(write.service)
             yield
-        blocked = changes.busy | {*self.updater.paused_until, *(write.service for write in plan.writes)}
+        paused = set(self.updater.paused_until)
+        blocked = changes.busy | queued
         yield from placement.plan_moves(services, blocked, now, knows_pods=knows_pods)
-        for write in placement.take_writes(services, blocked, self._background_capacity, unix_time()):
+        for write in placement.take_writes(services, blocked, self._background_capacity, unix_time(), paused):
             self.updater.send(write, services[write.service], monotonic(), now)
 
     @property

@@ -37,6 +37,7 @@ PROGRAMS='
     bird                            2.0     bird2            system                     --version
     /usr/lib/frr/bgpd               8.4     frr              system                     --version
     gobgpd                          3.10    gobgpd           system                     --version
+    prometheus                      2.42    prometheus       system                     --version
     promtool                        2.42    prometheus       system                     --version
     runc                            1.1     runc             system                     --version
     fish                            3.6     fish             system                     --version

@@ -77,6 +77,14 @@ def registry(
     return Registry(
         *_pool_metrics(controller),
         *(of_leader(*metric) for metric in _LEADER_METRICS),
+        Reported(
+            "crier_controller_vip_expected",
+            "Each address that a node must announce, because its Service has ready pods. "
+            "The value is a serial number.",
+            "gauge",
+            lambda: _number_expected_vips(controller) if leading() else (),
+            ("service", "ip"),
+        ),
         unlabeled_metric(
             "crier_controller_leading",
             "1 in the controller that allocates addresses, 0 in the others.",
@@ -85,6 +93,12 @@ def registry(
         *process_metrics.families(),
         *more,
     )
+
+
+def _number_expected_vips(controller: Controller) -> Iterator[tuple[Labels, float]]:
+    """Yield the VIPs with distinct values, so that an alert's `bottomk` selects the same ones each time."""
+    for number, labels in enumerate(sorted(controller.list_expected_vips()), start=1):
+        yield labels, number
 
 
 def _pool_metrics(controller: Controller) -> Iterator[Reported]:

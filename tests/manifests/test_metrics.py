@@ -16,6 +16,7 @@ import pytest
 import yaml
 
 from allocator.status.metrics import registry
+from crier.ops import process_metrics
 from crier.ops.containment import Failures
 from crier.ops.metrics import Registry
 from speaker.controlplane.bgp import metrics
@@ -82,7 +83,8 @@ def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
     )
     unused: Any = None
     rules = (*Report(settings(), dataplane, unused).metrics(), *list_metrics(unused)) if keeping else ()
-    return Metrics("n", dataplane, more=[*metrics.families(list, native=native), *rules, Failures().metric])
+    more = [*metrics.families(list, native=native), *process_metrics.families("crier_speaker_dataplane")]
+    return Metrics("n", dataplane, more=[*more, *rules, Failures().metric])
 
 
 def controller() -> Registry:
@@ -130,7 +132,7 @@ def test_the_dashboard_reads_existing_metrics(name: str, expression: str) -> Non
     read = set(re.findall(r"\b(?:metallb|crier)_[a-z0-9_]+", expression))
     assert read <= printed.keys(), f"{name} reads a metric that does not exist"
     assert read
-    own = {"pod", "job", "namespace"}  # Prometheus adds these
+    own = {"pod", "job", "namespace", "instance"}  # Prometheus adds these
     labels = {label for metric in read for label in printed[metric][1]} | own
     for grouped in re.findall(r"\b(?:by|on) ?\(([a-z, ]*)\)", expression):
         assert {each.strip() for each in grouped.split(",") if each.strip()} <= labels, expression
@@ -145,9 +147,34 @@ def test_metallbs_alerts_are_all_there() -> None:
     }  # fmt: skip
 
 
+CONFLICTS = 'crier_vip_conflicts_total{ip="192.0.2.1",mac="m",instance="a"}'
+CONFLICT_EVENTS = 'crier_speaker_events_total{what="conflict",instance="a"}'
+EXPECTED = 'crier_controller_vip_expected{service="default/web",ip="192.0.2.1"}'
+BY_LAYER2 = 'metallb_speaker_announced{ip="192.0.2.1",protocol="layer2",instance="a"}'
+BY_BGP = 'metallb_speaker_announced{ip="192.0.2.1",protocol="bgp",instance="a"}'
+NOT_ANNOUNCED = {"service": "default/web", "ip": "192.0.2.1", "severity": "critical"}
+
 # For each alert: series in promtool's notation ("0+5x20" starts at 0 and adds 5 in each of 20 minutes, and
 # "_" is no sample), and the labels with which it must fire.  A comma in the key begins the name of a variant.
 TIMES: dict[str, dict[str, Any]] = {
+    "CrierServiceNotAnnounced, no speaker": {"series": {EXPECTED: "1x20"}, "labels": NOT_ANNOUNCED},
+    "CrierServiceNotAnnounced, only another node has a session": {
+        "series": {
+            EXPECTED: "1x20",
+            BY_BGP: "1x20",
+            'metallb_bgp_session_up{instance="a"}': "0x20",
+            'metallb_bgp_session_up{instance="b"}': "1x20",
+        },
+        "labels": NOT_ANNOUNCED,
+    },
+    "CrierFlapping": {  # one alert for all pods
+        "series": {f'crier_speaker_recent_silences{{peer="c",pod="{pod}"}}': "3x20" for pod in "ab"},
+        "labels": {"peer": "c", "severity": "warning"},
+    },
+    "CrierLoopLate": {
+        "series": {'crier_speaker_dataplane_loop_late_p99_seconds{pod="a"}': "0 1 " * 10 + "0"},
+        "labels": {"pod": "a", "severity": "warning"},
+    },
     "CrierMembersMissing": {  # a speaker reaches fewer members than there are speakers
         "series": {
             'crier_speaker_members_reachable{pod="a"}': "3x20",
@@ -157,11 +184,11 @@ TIMES: dict[str, dict[str, Any]] = {
         "labels": {"pod": "c", "severity": "warning"},
     },
     "CrierAddressConflict": {
-        "series": {'crier_vip_conflicts_total{ip="192.0.2.1",mac="m",pod="a"}': "0+1x20"},
+        "series": {CONFLICTS: "0+1x20", CONFLICT_EVENTS: "0+1x20"},
         "labels": {"ip": "192.0.2.1", "mac": "m", "severity": "critical"},
     },
     "CrierAddressConflict, once": {
-        "series": {'crier_vip_conflicts_total{ip="192.0.2.1",mac="m",pod="a"}': "_x9 1x10"},
+        "series": {CONFLICTS: "_x9 1x10", CONFLICT_EVENTS: "0x8 1x10"},
         "labels": {"ip": "192.0.2.1", "mac": "m", "severity": "critical"},
     },
     "CrierInternalError": {  # one alert for all pods
@@ -214,7 +241,7 @@ TIMES: dict[str, dict[str, Any]] = {
             'metallb_allocator_addresses_in_use_total{pool="p",pod="c"}': "4x20",
             'metallb_allocator_addresses_total{pool="p",pod="c"}': "4x20",
         },
-        "labels": {"pool": "p", "severity": "critical"},
+        "labels": {"pool": "p", "pod": "c", "severity": "critical"},
     },
     "MetalLBBGPSessionDown": {
         "series": {'metallb_bgp_session_up{peer="192.0.2.9:179",pod="a"}': "0x20"},
@@ -229,7 +256,6 @@ def test_alerts_fire(name: str, tmp_path: Path) -> None:
     """After 15 minutes, exactly one alert of this name fires, with the labels in its texts."""
     case, alert = TIMES[name], name.partition(",")[0]
     rule = next(rule for group in RULES["groups"] for rule in group["rules"] if rule["alert"] == alert)
-    (tmp_path / "rules.yaml").write_text(yaml.safe_dump(RULES), encoding="utf-8")
     expected = {"exp_labels": case["labels"]}
     # the texts are Go templates; the test fills in their labels
     texts = dict(rule["annotations"])
@@ -238,21 +264,80 @@ def test_alerts_fire(name: str, tmp_path: Path) -> None:
             text = text.replace(f"{{{{ $labels.{label} }}}}", value)
         texts[key] = text
     expected["exp_annotations"] = texts
-    document = {
-        "rule_files": ["rules.yaml"],
-        "evaluation_interval": "1m",
-        "tests": [
-            {
-                "interval": "1m",
-                "input_series": [{"series": s, "values": v} for s, v in case["series"].items()],
-                "alert_rule_test": [{"eval_time": "15m", "alertname": alert, "exp_alerts": [expected]}],
-            }
-        ],
-    }
-    file = tmp_path / "test.yaml"
-    file.write_text(yaml.safe_dump(document), encoding="utf-8")
-    done = promtool("test", "rules", str(file))
+    check = {"eval_time": "15m", "alertname": alert, "exp_alerts": [expected]}
+    check_rules(case["series"], tmp_path, alert_rule_test=[check])
+
+
+def check_rules(series: Mapping[str, str], directory: Path, **checks: object) -> None:
+    """Let promtool evaluate all rules each minute, and run these checks."""
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    test = {"interval": "1m", "input_series": inputs, **checks}
+    document = {"rule_files": ["rules.yaml"], "evaluation_interval": "1m", "tests": [test]}
+    (directory / "rules.yaml").write_text(yaml.safe_dump(RULES), encoding="utf-8")
+    (directory / "test.yaml").write_text(yaml.safe_dump(document), encoding="utf-8")
+    done = promtool("test", "rules", str(directory / "test.yaml"))
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def check_number_of_alerts(series: Mapping[str, str], number: int, directory: Path) -> None:
+    """Check how many alerts fire within half an hour, beside a controller that leads."""
+    fired = 'count(count_over_time(ALERTS{alertstate="firing"}[30m])) or vector(0)'
+    check = {"expr": fired, "eval_time": "30m", "exp_samples": [{"labels": "{}", "value": number}]}
+    check_rules({"crier_controller_leading": "1x30", **series}, directory, promql_expr_test=[check])
+
+
+SHORT_GAP, LONG_GAP = "1x12 stale 1x17", "1x5 stale _x14 1x10"
+HARMLESS: dict[str, dict[str, str]] = {
+    "a gap after an old conflict": {CONFLICTS: SHORT_GAP, CONFLICT_EVENTS: SHORT_GAP},
+    "a long gap after an old conflict": {CONFLICTS: LONG_GAP, CONFLICT_EVENTS: LONG_GAP},
+    "a gap of the only speaker": {EXPECTED: "1x30", BY_LAYER2: SHORT_GAP},
+    "a gap of the controller": {
+        EXPECTED: SHORT_GAP,
+        "crier_controller_leading": SHORT_GAP,
+        BY_LAYER2: "1x30",
+    },
+    "a long gap of a speaker that gossip reaches": {
+        EXPECTED: "1x30",
+        BY_LAYER2: LONG_GAP,
+        'crier_speaker_members_reachable{instance="a"}': "2x5 stale _x14 2x10",
+        'crier_speaker_members_reachable{instance="b"}': "2x30",
+    },
+    "BGP with FRR": {
+        EXPECTED: "1x30",
+        BY_BGP: "1x30",
+        'metallb_bgp_session_up{instance="a",vrf="red"}': "1x30",
+    },
+    "a rolling reboot": {
+        f'crier_speaker_recent_silences{{peer="{peer}",pod="{pod}"}}': "1x30"
+        for peer in "abc"
+        for pod in "abc"
+    },
+    "a long rolling update": {
+        **{f'crier_speaker_members_reachable{{pod="{pod}"}}': "2x30" for pod in ("a", "ended", "new")},
+        'crier_speaker_dataplane_start_time_seconds{pod="new"}': "0+60x30",
+    },
+    "a self-check before the first announcement": {'crier_vip_anomaly{what="unanswered"}': "1 1 1 stale"},
+    "no gossip": {f'crier_speaker_members_reachable{{pod="{pod}"}}': "0x30" for pod in "ab"},
+    "two installations": {f'crier_speaker_members_reachable{{namespace="{name}"}}': "1x30" for name in "ab"},
+    "one late moment": {"crier_speaker_dataplane_loop_late_p99_seconds": "0x5 1 0x24"},
+    "the pools of the former and the new leader": {
+        f'metallb_allocator_addresses_{name}{{pool="p",pod="{pod}"}}': values
+        for name, values in (("total", "4x30"), ("in_use_total", "1x30"))
+        for pod in "ab"
+    },
+}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("name", HARMLESS)
+def test_no_alert_fires(name: str, tmp_path: Path) -> None:
+    check_number_of_alerts(HARMLESS[name], 0, tmp_path)
+
+
+@pytest.mark.system
+def test_an_outage_of_all_services_gives_a_limited_number_of_alerts(tmp_path: Path) -> None:
+    series = {f'crier_controller_vip_expected{{ip="192.0.2.{host}"}}': f"{host}x30" for host in range(1, 150)}
+    check_number_of_alerts(series, 100, tmp_path)
 
 
 @pytest.mark.system

@@ -695,7 +695,7 @@ def test_alerts_are_chosen_one_by_one(tmp_path: Path) -> None:
     assert percents == ["MetalLBAddressPoolUsage60Percent", "MetalLBAddressPoolUsage90Percent"]
     assert chosen[percents[0]] == {
         "alert": percents[0],
-        "expr": '(metallb_allocator_addresses_in_use_total{pool!~"rack-75"} / on (pool) '
+        "expr": '(metallb_allocator_addresses_in_use_total{pool!~"rack-75"} / '
         "metallb_allocator_addresses_total) * 100 > 60",
         "labels": {"severity": "page"},
         "annotations": {"summary": "Pool {{ $labels.pool }} is more than 60 % in use"},

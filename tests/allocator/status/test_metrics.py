@@ -1,4 +1,4 @@
-"""Tests that a running controller has MetalLB's metrics for each pool, as long as the pool exists.
+"""Tests a running controller's metrics of pools and VIPs.
 
 `open_cluster` starts an in-process API server, and `open_controller` a controller.
 """
@@ -6,8 +6,9 @@
 from __future__ import annotations
 
 from allocator.status.metrics import registry
-from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES
-from tests.allocator.clusters import SYSTEM, open_cluster, open_controller
+from crier.kube.resources import ENDPOINT_SLICES, IP_ADDRESS_POOLS, SERVICES
+from tests.allocator.addresses.test_node_entries import OWN, add_node, write_speaker_lease
+from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
@@ -34,3 +35,42 @@ async def test_metrics_of_pools() -> None:
         await cluster.api.delete(IP_ADDRESS_POOLS, "one", namespace=SYSTEM)
         await until(lambda: not controller.allocator.table.pools.pools)
         assert not has(f'{prefix}_addresses_total{{pool="one"}}')
+
+
+async def add_pod(cluster: Cluster, service: str, *, ready: bool) -> None:
+    metadata = {"name": service, "labels": {"kubernetes.io/service-name": service}}
+    endpoints = [{"addresses": ["10.1.0.1"], "conditions": {"ready": ready}}]
+    body = {"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}
+    await cluster.api.create(ENDPOINT_SLICES, body, namespace="default")
+
+
+@on_virtual_clock
+async def test_only_the_leader_expects_vips_and_only_those_with_ready_pods() -> None:
+    async with open_cluster() as cluster, open_controller(cluster) as controller:
+        await cluster.add_pool("one", "192.0.2.1-192.0.2.3", "2001:db8::1/128")
+        await cluster.add_service_and_wait("web", ipFamilyPolicy="RequireDualStack")
+        await cluster.add_service_and_wait("starting")
+        await cluster.add_service_and_wait("without-pods")
+        await cluster.add_service("without-address")
+        for service in ("web", "starting", "without-address"):
+            await add_pod(cluster, service, ready=service != "starting")
+        await cluster.rest()
+        lines = registry(controller).render().decode().splitlines()
+        assert [line for line in lines if line.startswith("crier_controller_vip_expected")] == [
+            'crier_controller_vip_expected{service="default/web",ip="192.0.2.1"} 1',
+            'crier_controller_vip_expected{service="default/web",ip="2001:db8::1"} 2',
+        ]
+        assert b"vip_expected" not in registry(controller, leading=lambda: False).render()
+
+
+@on_virtual_clock
+async def test_no_announcement_is_expected_of_the_own_address_of_a_node() -> None:
+    async with open_cluster() as cluster:
+        await add_node(cluster, "a", OWN)
+        await write_speaker_lease(cluster)
+        async with open_controller(cluster) as controller:
+            await cluster.add_pool("server", f"{OWN}/32")
+            await cluster.add_service_and_wait("web")
+            await add_pod(cluster, "web", ready=True)
+            await cluster.rest()
+            assert b"vip_expected" not in registry(controller).render()

@@ -25,26 +25,26 @@ spec:
           annotations:
             summary: '{{ $labels.pod }} has no configuration yet'
         - alert: MetalLBAddressPoolExhausted
-          expr: metallb_allocator_addresses_in_use_total >= on (pool) metallb_allocator_addresses_total
+          expr: metallb_allocator_addresses_in_use_total >= metallb_allocator_addresses_total
           for: 1m
           labels:
             severity: critical
           annotations:
             summary: 'Pool {{ $labels.pool }} has no address left'
         - alert: MetalLBAddressPoolUsage75Percent
-          expr: (metallb_allocator_addresses_in_use_total / on (pool) metallb_allocator_addresses_total) * 100 > 75
+          expr: (metallb_allocator_addresses_in_use_total / metallb_allocator_addresses_total) * 100 > 75
           labels:
             severity: warning
           annotations:
             summary: 'Pool {{ $labels.pool }} is more than 75 % in use'
         - alert: MetalLBAddressPoolUsage85Percent
-          expr: (metallb_allocator_addresses_in_use_total / on (pool) metallb_allocator_addresses_total) * 100 > 85
+          expr: (metallb_allocator_addresses_in_use_total / metallb_allocator_addresses_total) * 100 > 85
           labels:
             severity: warning
           annotations:
             summary: 'Pool {{ $labels.pool }} is more than 85 % in use'
         - alert: MetalLBAddressPoolUsage95Percent
-          expr: (metallb_allocator_addresses_in_use_total / on (pool) metallb_allocator_addresses_total) * 100 > 95
+          expr: (metallb_allocator_addresses_in_use_total / metallb_allocator_addresses_total) * 100 > 95
           labels:
             severity: critical
           annotations:
@@ -58,18 +58,39 @@ spec:
             summary: '{{ $labels.pod }} has no BGP session with {{ $labels.peer }}'
     - name: crier.rules
       rules:
-        - alert: CrierAddressConflict
-          # `increase` is 0 for a series that has just started, so the second expression finds the first conflict.
+        - alert: CrierServiceNotAnnounced
+          # The controller lists the addresses, and only running speakers can vouch for them: status objects outlive a speaker.
+          # The last line waits while gossip reaches a speaker that Prometheus does not, which may have the address.
           expr: >-
-            sum by (ip, mac) (increase(crier_vip_conflicts_total[10m])) > 0
-            or sum by (ip, mac) (crier_vip_conflicts_total unless crier_vip_conflicts_total offset 10m) > 0
+            bottomk(100,
+            max by (namespace, service, ip) (crier_controller_vip_expected)
+            unless on (ip) metallb_speaker_announced{protocol="layer2"}
+            unless on (ip) (metallb_speaker_announced{protocol="bgp"} and on (instance) metallb_bgp_session_up == 1)
+            )
+            unless on (namespace) max by (namespace) (crier_speaker_members_reachable) > count by (namespace) (crier_speaker_members_reachable)
+          for: 2m
+          labels:
+            severity: critical
+          annotations:
+            summary: 'The Service {{ $labels.service }} has ready pods, but no node announces {{ $labels.ip }}'
+            description: 'crier why {{ $labels.service }} names the cause.'
+        - alert: CrierAddressConflict
+          # The counter of events starts at 0, so it tells whether a conflict is recent. The other counter names the host, but
+          # starts at 1, which `increase` misses.
+          expr: >-
+            sum by (ip, mac) (
+            (increase(crier_vip_conflicts_total[10m]) > 0
+            or crier_vip_conflicts_total unless last_over_time(crier_vip_conflicts_total[1h] offset 10m))
+            and on (instance) increase(crier_speaker_events_total{what="conflict"}[10m]) > 0
+            )
           labels:
             severity: critical
           annotations:
             summary: 'Another host, {{ $labels.mac }}, uses the VIP {{ $labels.ip }}'
         - alert: CrierVipAnomaly
           expr: max by (ip, what) (crier_vip_anomaly) == 1
-          for: 2m
+          # A new VIP can count as unanswered until its next self-check, which may come two minutes later.
+          for: 3m
           labels:
             severity: critical
           annotations:
@@ -116,7 +137,10 @@ spec:
           annotations:
             summary: 'The node of {{ $labels.pod }} uses more than 80 % of its source ports of {{ $labels.address }}'
         - alert: CrierMembersMissing
-          expr: crier_speaker_members_reachable < on () group_left () count(crier_speaker_members_reachable)
+          # A speaker without gossip reports 0. During a rolling update, Prometheus still counts pods that have ended.
+          expr: >-
+            (crier_speaker_members_reachable > 0) < on (namespace) group_left () count by (namespace) (crier_speaker_members_reachable)
+            unless on (namespace) time() - crier_speaker_dataplane_start_time_seconds < 90
           for: 2m
           labels:
             severity: warning
@@ -131,7 +155,8 @@ spec:
           annotations:
             summary: '{{ $labels.pod }} reports that its own node or network is slow'
         - alert: CrierLoopLate
-          expr: max_over_time(crier_speaker_dataplane_loop_late_p99_seconds[5m]) > 0.1
+          # The range is shorter than `for`, so that one or two late moments do not fire the alert.
+          expr: max_over_time(crier_speaker_dataplane_loop_late_p99_seconds[2m]) > 0.1
           for: 5m
           labels:
             severity: warning
@@ -150,11 +175,12 @@ spec:
           annotations:
             summary: 'A bug in Crier has stopped {{ $labels.part }}; `crier status` says what that means'
         - alert: CrierFlapping
-          expr: sum(increase(crier_speaker_events_total{what="took_over"}[10m])) > 3 * count(crier_speaker_plans_total) + 20
+          expr: max by (namespace, peer) (crier_speaker_recent_silences) >= 3
           labels:
             severity: warning
           annotations:
-            summary: 'Addresses move between nodes again and again'
+            summary: 'The node {{ $labels.peer }} has gone silent three times or more in 15 minutes'
+            description: 'crier status names the likely causes.'
         - alert: CrierNoController
           expr: absent(crier_controller_leading) or sum(crier_controller_leading) == 0
           for: 2m
