@@ -61,7 +61,7 @@ from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.net import arp
 from crier.net.ethernet import BROADCAST, ETH_P_ARP
 from crier.ops.settings.duration import parse_duration
-from crier_cli.measuring.probes import count_moves
+from lab.client.attempts import count_moves
 from lab.client.prober import ProbedVip, Prober
 from lab.cluster import Cluster, ClusterSettings, Programs, check_machine, machine
 from lab.comparison import keepalived, metallb

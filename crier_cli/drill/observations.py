@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from crier_cli.drill.client import DEADLINE, Probe
 from crier_cli.drill.loss import CHANCE_RUN, MAX_SHARE, STEADY_PROBES, Loss, OutageFinder, measure_loss
-from crier_cli.measuring.probes import Segment
+from crier_cli.measuring.segment import Segment
 
 LOSS_WINDOW: Final = 10.0
 """Seconds of probes that give the steady loss precisely."""

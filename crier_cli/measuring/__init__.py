@@ -1,4 +1,4 @@
-"""Computes and draws what a client notices of a failover, for `crier drill` and `crier demo`.  No I/O.
+"""Draws what a client notices of a failover, for `crier drill` and `crier demo`.  No I/O.
 
-`probes.py` computes outages, `picture.py` draws the live view, and `timeline.py` the picture of a report.
+`picture.py` draws the live view, and `timeline.py` the picture of a report.
 """

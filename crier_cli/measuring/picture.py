@@ -14,7 +14,7 @@ from typing import Final
 
 from rich.text import Text
 
-from crier_cli.measuring.probes import Segment
+from crier_cli.measuring.segment import Segment
 
 RESPONDS, SERVES, FINE, LOST, CONNECTIONS = "█", "▄", "─", "X", "■"
 COLOURS: Final = ("cyan", "yellow", "green", "magenta", "bright_blue")

@@ -14,7 +14,7 @@ from xml.sax.saxutils import escape
 
 from crier.ops.text import escape_and_cut
 from crier_cli.measuring.picture import shorten, shorten_names
-from crier_cli.measuring.probes import Segment
+from crier_cli.measuring.segment import Segment
 
 COLOURS: Final = (
     "#4c8dd6", "#e08a2e", "#4fa65b", "#a371d6", "#c9a227", "#3aa6a6", "#d66ba0", "#9a7355",

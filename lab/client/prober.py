@@ -20,7 +20,8 @@ from typing import Any, Final
 
 import trio
 
-from crier_cli.measuring.probes import Segment, Summary
+from crier_cli.measuring.segment import Segment
+from lab.client.attempts import Summary
 from lab.client.connections import COUNT
 from lab.client.queries import QUIET_FACTOR
 from lab.errors import LabError

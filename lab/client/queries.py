@@ -31,8 +31,9 @@ from typing import Any, Final, TypeAlias
 
 import h11
 
-from crier_cli.measuring.probes import AttemptLog, Segment, join_by_node
+from crier_cli.measuring.segment import Segment
 from lab import frames
+from lab.client.attempts import AttemptLog, join_by_node
 from lab.client.commands import Commands
 from lab.frames import IPAddress
 from lab.host.realtime import Arrivals, use_realtime_priority

@@ -24,8 +24,9 @@ from hypothesis import strategies as st
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, ICMPv6NDOptSrcLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
-from crier_cli.measuring.probes import Attempt, AttemptLog, Segment, Summary, count_moves, summarize
+from crier_cli.measuring.segment import Segment
 from lab import frames
+from lab.client.attempts import Attempt, AttemptLog, Summary, count_moves, summarize
 from lab.client.connections import COUNT
 from lab.client.prober import ConnectionCounts, ProbedVip, Prober
 from lab.client.queries import ProbeTarget, decode_reply

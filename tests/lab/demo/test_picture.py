@@ -17,7 +17,8 @@ from scapy.layers.inet import ICMP, IP, UDP
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_Redirect, ICMPv6NDOptRedirectedHdr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
-from crier_cli.measuring.probes import Segment, join_by_node
+from crier_cli.measuring.segment import Segment
+from lab.client.attempts import join_by_node
 from lab.client.prober import VipSegments, VipView
 from lab.cluster import ClusterSettings
 from lab.demo import ending

@@ -23,8 +23,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crier_cli.measuring import timeline
-from crier_cli.measuring.probes import Segment, Summary
+from crier_cli.measuring.segment import Segment
 from crier_cli.measuring.timeline import Mark, Row
+from lab.client.attempts import Summary
 from lab.client.prober import ConnectionCounts, ProbedVip, VipRecord, VipView
 from lab.demo.observe import (
     MIN_LOSSLESS_TIME,

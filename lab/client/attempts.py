@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from crier_cli.measuring.segment import Segment
+
 MAX_ATTEMPTS: Final = 1 << 16
 """Number of attempts that a log keeps.  With a probe every 5 ms this is enough for 327 s."""
 MAX_SEGMENTS: Final = 20_000
@@ -27,15 +29,6 @@ class Attempt:
     """Time of the first reply before the deadline."""
     responders: tuple[str, ...] = ()
     """The nodes that replied before the deadline, in the order of their replies."""
-
-
-@dataclass(frozen=True, slots=True)
-class Segment:
-    """A period in which the same nodes replied.  `responders` is empty if no node replied."""
-
-    start: float
-    end: float
-    responders: tuple[str, ...]
 
 
 def count_moves(segments: Iterable[Segment], home: str) -> int:
