@@ -233,7 +233,7 @@ def run_subcommand(options: argparse.Namespace, prog: str, work: Callable[[Comma
     except* (CliError, NoCluster, CannotWrite, ApiError, KeyboardInterrupt) as group:
         text, status = _describe(_first(group))
     if text:
-        Output(sys.stderr).say(f"{prog}: {text}")
+        Output(sys.stderr).say(f"{prog}: {text}", wrap=True)
     return status
 
 
