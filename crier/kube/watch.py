@@ -59,6 +59,8 @@ class Mirror(Generic[T]):
     def __init__(self, decode: Callable[[bytes], T], *, keep_changes: bool = False) -> None:
         """`decode` converts the JSON of an object. `take_changes` needs `keep_changes=True`."""
         self.decode = decode
+        self.merge: Callable[[T, T], T] | None = None
+        """If set, it gets each new version of an object and the stored one, and returns what to store."""
         self.synced = False
         """True after the first complete list of the objects. It never becomes False again."""
         self.connected = False
@@ -144,12 +146,15 @@ class Mirror(Generic[T]):
         if change.object is None:  # the object was deleted
             self._remember_deleted(change.key)
         had_error = self._errors.pop(change.key, None) is not None
-        if change.object == self._objects.get(change.key):
+        new, old = change.object, self._objects.get(change.key)
+        if self.merge is not None and new is not None and old is not None:
+            new = self.merge(new, old)
+        if new == old:
             return had_error
-        if change.object is None:
+        if new is None:
             del self._objects[change.key]
         else:
-            self._objects[change.key] = change.object
+            self._objects[change.key] = new
         if self._changes is not None:
             self._changes.setdefault(change.key, received_at)
         return True

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from crier.diagnosis.spread import find_failed_move_targets
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions
-from crier.election.cluster_state import ClusterView, Configuration, group_by_service
+from crier.election.cluster_state import ClusterView, Configuration, find_announcing_nodes, group_by_service
 from crier.election.moves import GroupMember, Move, MoveReason, find_move, find_ready_nodes
 from crier.election.own_addresses import without_foreign_addresses
 from crier.election.owner import find_only_node, find_owner, split_into_tiers
@@ -262,6 +262,7 @@ def elect(cluster: ClusterState) -> Election:
         without_api_server_vips(hosts | node_addresses, services.values()),
         has_metallb_election(cluster),
         find_node_subnets(cluster.nodes, cluster.node_leases),
+        announcing=find_announcing_nodes(cluster.l2_statuses),
     )
     options = cluster.speaker_options
     has_egress = any(each.egress.enabled for each in cluster.speaker_reports.values())

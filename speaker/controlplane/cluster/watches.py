@@ -19,7 +19,7 @@ from typing import Any, Final
 import trio
 from msgspec import Struct
 
-from crier.election.cluster_state import ChangeSet, ClusterView, Configuration
+from crier.election.cluster_state import ChangeSet, ClusterView, Configuration, find_announcing_nodes
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.model.addresses import Address
@@ -61,7 +61,7 @@ EXTRAS: Final = "bgpextras"
 """Name of MetalLB's ConfigMap with additional lines for FRR, in the speaker's namespace."""
 EXTRAS_KEY: Final = "extras"
 PEERS_TIMEOUT: Final = 5.0
-"""Longest time in seconds for which the first plan waits for the speakers' Pods and Leases."""
+"""Longest time in seconds for which the first plan waits for the speakers' Pods, Leases and statuses."""
 _PEERS_INTERVAL: Final = 0.02
 _API_SERVICE: Final = "kubernetes.io/service-name=kubernetes"
 
@@ -88,6 +88,7 @@ class Watches:
         """To save memory, the Services keep only the labels that some advertisement selects."""
         decode = functools.partial(Service.decode_for_speaker, with_ports=settings.keep_connections)
         self.services = self._labels.mirror(decode, keep_changes=True)
+        self.services.merge = Service.remember_placement
         self.slices = Mirror(EndpointNodes.decode, keep_changes=True)
         self.nodes = Mirror(Node.decode, keep_changes=True)
         self.pools = Mirror(PoolObject.decode)
@@ -208,10 +209,11 @@ class Watches:
             task_status.started()
 
     async def _wait_for_gossip_peers(self) -> None:
-        """Wait for the objects that show whether the gossip port is new: the first plan starts gossip."""
+        """Wait for what the first plan needs to join: whether the gossip port is new, and the VIPs' nodes."""
+        mirrors = self.pods, self.node_leases, self.l2_statuses
         with trio.move_on_after(PEERS_TIMEOUT):
             while True:
-                if all(mirror.synced or mirror.problem for mirror in (self.pods, self.node_leases)):
+                if all(mirror.synced or mirror.problem for mirror in mirrors):
                     return
                 await trio.sleep(_PEERS_INTERVAL)
 
@@ -278,6 +280,7 @@ class Watches:
             metallb_election,
             self._subnets,
             ChangeSet(self._views, changed),
+            find_announcing_nodes(self.l2_statuses.objects.values()) if self._views == 1 else {},
         )
 
     def _read_node_facts(self, configuration: Configuration | None) -> None:

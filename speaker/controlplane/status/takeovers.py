@@ -6,7 +6,7 @@ annotations of the new ServiceL2Status, where the controller finds them later.
 
 from __future__ import annotations
 
-from crier.kube.model.states import TAKEN_OVER_AT_ANNOTATION, TAKEOVER_REASON_ANNOTATION
+from crier.kube.model.states import TAKEN_OVER_AT_ANNOTATION, TAKEOVER_REASON_ANNOTATION, UNPLACED_ANNOTATION
 from crier.kube.model.timestamps import format_time
 from speaker.controlplane.l2.announced_services import Assigned
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
@@ -28,7 +28,8 @@ def describe_takeover(
         why = f"{former}: {obstacle}"
     if former in plan.cordoned:
         why += "; that node was cordoned or shut down"
-    return {TAKEN_OVER_AT_ANNOTATION: format_time(now), TAKEOVER_REASON_ANNOTATION: why}
+    notes = {TAKEN_OVER_AT_ANNOTATION: format_time(now), TAKEOVER_REASON_ANNOTATION: why}
+    return notes if former else notes | {UNPLACED_ANNOTATION: "true"}
 
 
 def _explain_obstacle(planned: PlannedService, plan: L2Plan, availability: Availability) -> str:
