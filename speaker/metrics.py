@@ -196,6 +196,13 @@ def _vip_families(dataplane: DataPlaneState, kube_proxy: Callable[[], str]) -> I
         ("ip", "node", "mac"),
     )
     yield Reported(
+        "crier_vip_standing_in",
+        "1 for each VIP for which this speaker does proxy ARP, because the speaker of its owner is down.",
+        "gauge",
+        lambda: [((vip.address,), 1.0) for vip in dataplane.vip_statuses if vip.stand_in_for],
+        ("ip",),
+    )
+    yield Reported(
         "crier_vip_anomaly",
         "1 for each VIP that is unanswered, answered_twice or answered_by_wrong_host, as this node sees it, "
         "or that is unserved, because this node gets its packets and has no working kube-proxy.",

@@ -44,6 +44,9 @@ _GROUP: Final = re.compile(r"((?:[0-9A-Fa-f]{2})+)(?:\s+|$)")
 _SEPARATOR: Final = re.compile(r"[\s:.,_-]+")
 _SOURCE: Final = re.compile(r"0[xX]([0-9A-Fa-f]{1,2})\b|\\x([0-9A-Fa-f]{2})")
 """One byte in source text for C."""
+_SUMMARY: Final = re.compile(r"^\d\d:\d\d:\d\d\.\d+ |\b(?:ARP,|IP6? \S+ >|ethertype) ")
+"""Matches the line in which tcpdump describes a packet."""
+_ONLY_SUMMARIES: Final = "this is tcpdump's text, which lacks the packets; capture with `tcpdump -w FILE`"
 _COMMENT: Final = re.compile(r"/\*.*?\*/")
 
 
@@ -72,6 +75,7 @@ def read(
 
     `is_whole` returns whether some bytes are a complete packet.  `has_name` is True if the user has named the
     file.  Then raises PcapError if its beginning has no packet, because it is probably the wrong file.
+    Also raises PcapError for tcpdump's text without dumps.
     """
     head = file.peek(_HEAD)[:_HEAD]
     if has_name and not _BEGINS_WITH_HEX.search(head.decode(_encoding(head), "replace")):
@@ -86,7 +90,8 @@ def _read_lines(file: io.BufferedReader, encoding: str) -> Iterator[str]:
         while line := text.readline(MAX_LINE):
             yield line
     finally:
-        text.detach()  # the caller closes the file
+        if not file.closed:  # after an error, this generator can outlive the file
+            text.detach()  # the caller closes the file
 
 
 def _encoding(head: bytes) -> str:
@@ -190,6 +195,8 @@ class _Reader:
         """Lines of digits that may be parts of one packet."""
         self._non_hex_lines = 0
         """Number of preceding lines that are not hexadecimal.  They may be the title of a dump."""
+        self._summaries = 0
+        """Number of those lines that are tcpdump's."""
         self._has_titles = False
         """True once a dump or source text was seen.  Then other lines count as titles, and not as errors."""
 
@@ -207,12 +214,18 @@ class _Reader:
             elif text != "*" or self._dump is None:  # in a dump, `*` is a gap, which the next offset shows
                 yield from self._end()
                 self._non_hex_lines += 1
+                self._summaries += bool(_SUMMARY.search(text))
+                if self._summaries > 1 and not self._has_titles:
+                    break  # no dump has followed the first one, and a pipe may never end
+        if self._summaries and not self._has_titles:
+            raise PcapError(_ONLY_SUMMARIES)
         yield from self._end()
         yield from self._errors()
 
     def _errors(self) -> Iterator[str]:
         """Yield an error for each line that is neither hexadecimal nor the title of a dump."""
         count, self._non_hex_lines = self._non_hex_lines, 0
+        self._summaries = 0
         yield from [NOT_HEX] * (0 if self._has_titles else count)
 
     def _match_offset(self, text: str) -> re.Match[str] | None:

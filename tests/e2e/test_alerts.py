@@ -179,7 +179,13 @@ async def test_no_alert_fires_in_routine_and_one_in_each_outage(cluster: Cluster
     api.create(f"{METALLB}/l2advertisements", advertisement)
     await prometheus.wait_until_healthy(len(services))
 
-    for node in cluster.lan.nodes:
+    # A crashed speaker is no outage, because a peer stands in.
+    crashed = prometheus.query("metallb_speaker_announced")[0]["node"]
+    cluster.kill_speaker(crashed)
+    await until(lambda: prometheus.query(FIRING))
+    assert {each["alertname"] for each in prometheus.query(PENDING_OR_FIRING)} == {"CrierSpeakerDown"}
+
+    for node in cluster.lan.nodes.keys() - {crashed}:
         cluster.kill_speaker(node)
     prometheus.discover()
     await prometheus.wait_for_outage(services)

@@ -65,6 +65,7 @@ spec:
             bottomk(100,
             max by (namespace, service, ip) (crier_controller_vip_expected)
             unless on (ip) metallb_speaker_announced{protocol="layer2"}
+            unless on (ip) crier_vip_standing_in
             unless on (ip) (metallb_speaker_announced{protocol="bgp"} and on (instance) metallb_bgp_session_up == 1)
             )
             unless on (namespace) max by (namespace) (crier_speaker_members_reachable) > count by (namespace) (crier_speaker_members_reachable)
