@@ -49,6 +49,7 @@ PROGRAMS='
     ndisc6                          -       ndisc6           system
     radvd                           2.19    radvd            system                     --version
     dnsmasq                         2.89    dnsmasq-base     system                     --version
+    dhcpcd                          9.4     dhcpcd-base      system                     --version
     vsftpd                          -       vsftpd           system
     /usr/lib/postgresql/*/bin/initdb -      postgresql       system
     Xtigervnc                       -       tigervnc-standalone-server system
