@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from speaker.dataplane.ownership.machine import ROWS, TABLE
+from speaker.dataplane.ownership.machine import ROWS
 
 MARK: Final = "<!-- From here on: made by hack/reference.py from machine.py. -->\n"
 
@@ -21,9 +21,4 @@ def reference() -> Iterator[str]:
             arrows.setdefault((phase.__name__, row.next_phase.__name__), []).append(result.value)
     for (start, end), results in arrows.items():
         yield f"    {start} --> {end}: {', '.join(results)}\n"
-    yield "```\n\n| phase | result | next phase | without this row |\n|---|---|---|---|\n"
-    for row in TABLE:
-        phases = ", ".join(f"`{phase.__name__}`" for phase in row.phases)
-        next_phase = f"`{row.next_phase.__name__}`" if row.next_phase else "the same"
-        causes = ", ".join(result.value for result in row.results)
-        yield f"| {phases} | {causes} | {next_phase} | {row.prevents} |\n"
+    yield "```\n"
