@@ -16,26 +16,12 @@ import trio
 from allocator.features.node_entries import REPORT_DELAY
 from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
-from crier.kube.model.node_facts import NODE_ENTRY_REPORT_ANNOTATION, facts_document
-from tests.allocator.clusters import SYSTEM, open_cluster, open_controller
+from tests.allocator.clusters import open_cluster, open_controller
+from tests.allocator.node_entries import OWN, add_node, write_speaker_lease
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
-OWN = "192.0.2.11"
 SHARED = {"metallb.io/allow-shared-ip": "server"}
-
-
-async def add_node(cluster, name, address):
-    body = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}
-    await cluster.api.create(resources.NODES, body)
-    status = {"status": {"addresses": [{"type": "InternalIP", "address": address}]}}
-    await cluster.api.patch(resources.NODES, name, status, subresource="status")
-
-
-async def write_speaker_lease(cluster, text="gossip=7946"):
-    # Node, its UID and annotations; no former or confirmed addresses.  An empty `text` is no report.
-    body = facts_document("a", "uid", {NODE_ENTRY_REPORT_ANNOTATION: text}, {}, ())
-    await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
 
 @asynccontextmanager

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from allocator.status.metrics import registry
 from crier.kube.resources import ENDPOINT_SLICES, IP_ADDRESS_POOLS, SERVICES
-from tests.allocator.addresses.test_node_entries import OWN, add_node, write_speaker_lease
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
+from tests.allocator.node_entries import OWN, add_node, write_speaker_lease
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 

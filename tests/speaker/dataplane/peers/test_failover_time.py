@@ -14,7 +14,7 @@ from memberlist import Node, State
 from memberlist.failover_time import VOTING_TIME, Timing
 from speaker.dataplane.peers import metadata
 from speaker.dataplane.peers.failover_time import FailoverTimes
-from speaker.dataplane.peers.metadata import Ability, MemberMetadata
+from speaker.dataplane.peers.metadata import MemberMetadata
 from speaker.dataplane.peers.pinger import FIRST_PINGS, PingTimes
 from speaker.dataplane.peers.view import PeerView
 
@@ -31,7 +31,7 @@ def node(name: str, meta: bytes | None) -> Node:
 def speaker(setting: float, *, persistent: str = "abc", with_vips: str = "abc") -> FailoverTimes:
     """Return the times of the speaker a, in a cluster with b and c."""
     times = FailoverTimes(setting, lambda name: name in with_vips)
-    times.update(PeerView(frozenset("abc"), abilities=dict.fromkeys(persistent, Ability.KEEPS_CONNECTIONS)))
+    times.update(PeerView(frozenset("abc"), with_persistence=frozenset(persistent)))
     return times
 
 
