@@ -51,10 +51,7 @@ async def _find_replying(
         requests = [arp.unicast_request(own_mac, source, each.packed, receiver) for each in addresses]
         sock = bpf.open_socket(interface, ETH_P_ARP, bpf.arp(index, wanted))
     else:
-        # A solicitation normally goes to a multicast group.  Replace its destination MAC address.
-        requests = [
-            receiver + ndp.solicit(own_mac, source, each.packed)[len(receiver) :] for each in addresses
-        ]
+        requests = [ndp.solicit(own_mac, source, each.packed, receiver) for each in addresses]
         sock = bpf.open_socket(interface, ETH_P_IPV6, bpf.neighbour_discovery(index, wanted))
     replying: set[IPv4Address | IPv6Address] = set()
     with closing(sock):

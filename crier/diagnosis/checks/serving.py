@@ -27,6 +27,8 @@ from crier.policy.other_hosts import find_other_hosts
 @check("serving", needs=["speakers"])
 def cannot_serve(survey: Survey) -> Iterator[Finding]:
     """Report the nodes that have failed their speaker's own test."""
+    if not any(document.cannot_serve for document in survey.cluster.speaker_reports.values()):
+        return iter(())
     lossy_peers = find_lossy_peers(survey)
     findings = (
         (node, replace(finding, suspects=make_subjects("Node", *sorted(lossy_peers.get(node, ())))))
