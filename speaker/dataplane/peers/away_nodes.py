@@ -237,6 +237,12 @@ class AwayNodes:
         on_lans = frozenset(target.address for pinger in pingers for target in pinger.targets)
         return on_lans | {pinger.gossip_address for pinger in pingers if pinger.gossip_address}
 
+    def was_silent(self, name: str, since: float) -> bool:
+        """Return whether frames to a node may have been lost in a hiccup after `since`."""
+        if name in self.running_speakers:
+            return self.silences.was_silent(name, since)
+        return name in self._hiccups  # its speaker's silence may last, so only its kernel counts
+
     def list_replying_targets(self, name: str) -> tuple[Target, ...]:
         """Return the addresses at which an away node replies to pings."""
         if (pinger := self._pingers.get(name)) is None:

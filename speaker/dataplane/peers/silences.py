@@ -1,4 +1,4 @@
-"""Remembers how often each node has gone silent lately, for `crier status` and the alerts.  Does no I/O.
+"""Remembers how often each node has gone silent lately, for reports and the self-checks.  Does no I/O.
 
 A speaker that is cut off sees all its peers go silent at once.  It counts that as one silence of its own
 node, so that healthy nodes get no blame.
@@ -60,6 +60,11 @@ class SilenceLog:
         if ended and since < ended[-1].until + MIN_GAP:
             since = min(since, ended.pop().since)
         ended.append(_Ended(since, now))
+
+    def was_silent(self, node: str, since: float) -> bool:
+        """Return whether a node, or this speaker's own, was silent at some time after `since`."""
+        latest = (self._ended[name][-1] for name in (node, self._me) if name in self._ended)
+        return node in self._ongoing or any(silence.until >= since for silence in latest)
 
     def summarize(self, now: float) -> dict[str, RecentSilences]:
         """Return the silences of the nodes that had the most."""

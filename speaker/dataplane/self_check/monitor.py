@@ -257,6 +257,13 @@ class VipMonitor:
                 open_query.control_works = True
                 self._needs_control.discard(open_query.query.address)
 
+    def repeat_disturbed_queries(self, now: float, is_disturbed: Callable[[Query, float], bool]) -> None:
+        """Replace open queries that show nothing.  `is_disturbed` gets a query, and when it was sent."""
+        for address, open_query in tuple(self._open_queries.items()):
+            if is_disturbed(open_query.query, open_query.until - REPLY_TIMEOUT):
+                del self._open_queries[address]
+                self.check_soon(address, now + RECHECK_AFTER)
+
     def evaluate(self, now: float, owner_of: Callable[[str], str | None]) -> list[Finding]:
         """Evaluate the queries for which the time to reply has ended."""
         findings: list[Finding] = []

@@ -83,6 +83,7 @@ class SelfChecks:
         """Report faults, and tell other speakers which replies are missing."""
         effects: list[Effect] = []
         self._silent_on_lan &= self._peers.view.away
+        self.monitor.repeat_disturbed_queries(now, self._fell_into_hiccup)
         for finding in self.monitor.evaluate(now, self._expected_owner):
             effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
             if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
@@ -91,6 +92,11 @@ class SelfChecks:
             if self._has_lost_lan(query, now):
                 effects += self._peer_protocol.fail_away_node(query.owner)
         return effects + self.stand_in.evaluate(now) + self.own_node.evaluate(now)
+
+    def _fell_into_hiccup(self, query: Query, sent_at: float) -> bool:
+        """Return whether the owner or its stand-in was silent.  That must not look like an ARP filter."""
+        nodes = {query.owner, self._ownership.record(query.address).speaker}
+        return any(self._peers.away_nodes.was_silent(node, sent_at) for node in nodes)
 
     def _has_lost_lan(self, query: Query, now: float) -> bool:
         """Return whether an away owner has lost its link to the LAN on which its stand-in has just replied.

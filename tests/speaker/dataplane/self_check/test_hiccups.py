@@ -1,0 +1,54 @@
+"""ARP replies that get lost in a hiccup count against no node.  The simulated speaker n0 has the VIP."""
+
+from __future__ import annotations
+
+import pytest
+
+from speaker.ipc.availability import Serving
+from tests.speaker.dataplane.one_owner import VIP, Cluster
+
+
+def make_cluster():
+    """Return a cluster that checks its VIP each second, and in which a takeover waits out each hiccup."""
+    lan = Cluster(self_check_interval=1.0)
+    for name, speaker in lan.speakers.items():
+        list(speaker.core.set_peers_without_path(frozenset(lan.speakers) - {name}))
+    return lan
+
+
+def flap(lan, name, seconds):
+    """Cut a node off several times.  Return the faults that the self-checks have reported meanwhile."""
+    faults = set()
+    for _ in range(6):
+        lan.unplug(name)
+        lan.run(seconds)
+        lan.heal()
+        for _ in range(4):
+            monitors = (speaker.core.self_checks.monitor for speaker in lan.speakers.values())
+            faults |= {monitor.last_repliers_and_fault(VIP)[1] for monitor in monitors}
+            lan.run(0.3)
+    lan.run(3.0)
+    return faults - {""}
+
+
+@pytest.mark.parametrize("seconds", [0.8, 1.8])
+def test_an_owner_keeps_its_vip_through_repeated_hiccups(seconds):
+    lan = make_cluster()
+    assert flap(lan, "n0", seconds) == set()
+    assert (lan.takeovers, lan.owners(VIP)) == ([], {"n0"})
+
+
+def test_the_hiccups_of_a_stand_in_do_not_cost_the_owner_its_vip():
+    lan = make_cluster()
+    lan.stop("n0")
+    lan.run(3.0)
+    assert flap(lan, "n1", 1.8) == set()
+    assert lan.owners(VIP) == {"n0"}
+
+
+def test_lost_replies_are_still_found_after_a_hiccup():
+    lan = make_cluster()
+    lan.set_fault("n0", Serving.UNHEARD)
+    lan.hiccup("n0", 1.5)
+    lan.run(15.0)
+    assert lan.owners(VIP) == {"n1"}
