@@ -57,6 +57,10 @@ PROGRAMS='
     kea-dhcp4                       2.2     kea-dhcp4-server long                       -v
     dhcpd                           4.4     isc-dhcp-server  long                       --version
     busybox                         -       busybox          long
+    apparmor_parser                 3.0     apparmor         long                       --version
+    depmod                          -       kmod             long
+    ipset                           -       ipset            long
+    iptables                        -       iptables         long
     qemu-system-aarch64             7.2     qemu-system-arm  long                       --version
 '
 OLDEST_PYTHON=3.11

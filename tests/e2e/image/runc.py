@@ -47,11 +47,14 @@ def remove_cgroups(run: str) -> None:
                 left.rmdir()
 
 
+def download_module(name: str) -> Path:
+    """Return the directory of a Go module.  Raises NotPossible without Go."""
+    go = gobuild.find_go("the profiles of container runtimes are in Go modules")
+    return Path(json.loads(gobuild.run_go(go, "mod", "download", "-json", name, cwd=Path("/")))["Dir"])
+
+
 def download_profile() -> dict[str, Any]:
-    """Download the Go module with the profile, and return the profile.  Raises NotPossible without Go."""
-    go = gobuild.find_go("the seccomp profile is a Go module")
-    module = json.loads(gobuild.run_go(go, "mod", "download", "-json", PROFILE, cwd=Path("/")))
-    profile: dict[str, Any] = json.loads(Path(module["Dir"], "default.json").read_text(encoding="utf-8"))
+    profile: dict[str, Any] = json.loads((download_module(PROFILE) / "default.json").read_text("utf-8"))
     return profile
 
 
@@ -102,6 +105,8 @@ class RuncWorkloads(Workloads):
     """Runs pods with `runc` in the current network namespace, as with `hostNetwork`."""
 
     profile: Mapping[str, Any]
+    apparmor_profile: str = ""
+    """The name of a profile that the kernel has loaded."""
 
     def launch(self, component: str, place: PodPlacement, scratch: Path) -> Launch:
         spec = self.template(component)
@@ -128,6 +133,7 @@ class RuncWorkloads(Workloads):
                 "args": [*container["command"], *container["args"]],
                 "env": [f"{key}={value}" for key, value in environment.items()],
                 "cwd": "/",
+                "apparmorProfile": self.apparmor_profile,
                 "noNewPrivileges": not security["allowPrivilegeEscalation"],
                 # Kubernetes gives a user other than root no effective capabilities
                 "capabilities": dict.fromkeys(("bounding", "effective", "permitted"), sorted(capabilities)),

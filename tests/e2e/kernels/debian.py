@@ -12,7 +12,7 @@ import subprocess
 import tempfile
 import time
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -36,6 +36,8 @@ MODULES: Final = {
     ),
 }
 """The guests need these, unless they are built in.  Each group gets a directory."""
+SHARED_ROOT_MODULES: Final = {"modules": ("virtio_pci", "9pnet_virtio", "9p", "overlay")}
+"""With these, a guest mounts this machine's files.  It finds all other modules there."""
 LIST_LIFETIME: Final = 86400
 """Seconds after which apt looks for newer kernels."""
 _USER_MODE: Final = "user-mode-linux"
@@ -54,6 +56,11 @@ class Kernel(NamedTuple):
     def additions(self) -> Path:
         """A directory with busybox, and with the modules in the order in which they must be loaded."""
         return self.directory / "additions"
+
+    @property
+    def modules(self) -> Path:
+        """The content of /lib/modules.  Only a kernel from `fetch_complete` has it."""
+        return self.directory / "modules"
 
     @property
     def is_user_mode(self) -> bool:
@@ -77,8 +84,25 @@ def fetch(progress: Callable[[str], None], name: str) -> Kernel:
         if not kernel.directory.exists():
             progress(f"downloading {kernel.package}: only once")
             with tempfile.TemporaryDirectory(dir=mirror.directory) as scratch:
-                _pick_files(mirror.unpack(kernel.package, Path(scratch)), Path(scratch, "picked"))
+                _pick_files(mirror.unpack(kernel.package, Path(scratch)), Path(scratch, "picked"), MODULES)
                 Path(scratch, "picked").rename(kernel.directory)
+    return kernel
+
+
+def fetch_complete(progress: Callable[[str], None], series: str) -> Kernel:
+    """Return Debian's kernel for servers with all its modules.  That of `fetch` is smaller, and lacks 9p."""
+    mirror = _Mirror("amd64")
+    with alone_in(mirror.directory):
+        package = mirror.list_kernels()[series].replace("-cloud", "")
+        kernel = Kernel(package, mirror.architecture, mirror.directory / package)
+        if not kernel.directory.exists():
+            progress(f"downloading {package}: only once")
+            with tempfile.TemporaryDirectory(dir=mirror.directory) as scratch:
+                unpacked, picked = mirror.unpack(package, Path(scratch)), Path(scratch, "picked")
+                _pick_files(unpacked, picked, SHARED_ROOT_MODULES)
+                _run("depmod", f"--basedir={unpacked}", package.removeprefix("linux-image-"))
+                (unpacked / "lib/modules").rename(picked / kernel.modules.name)
+                picked.rename(kernel.directory)
     return kernel
 
 
@@ -173,7 +197,7 @@ def _run(*command: str, cwd: Path | None = None) -> str:
     return done.stdout
 
 
-def _pick_files(unpacked: Path, target: Path) -> None:
+def _pick_files(unpacked: Path, target: Path, groups: Mapping[str, Sequence[str]]) -> None:
     files = {file.name: file for file in unpacked.rglob("*") if file.is_file() and not file.is_symlink()}
     (target / "additions").mkdir(parents=True)
     kernel = next(
@@ -186,7 +210,7 @@ def _pick_files(unpacked: Path, target: Path) -> None:
     modules = {
         name.partition(".")[0].replace("-", "_"): file for name, file in files.items() if ".ko" in name
     }
-    for group, names in MODULES.items():
+    for group, names in groups.items():
         (target / "additions" / group).mkdir()
         needed = dict(each for name in names if name in modules for each in _read_module(name, modules))
         for place, (name, content) in enumerate(needed.items()):

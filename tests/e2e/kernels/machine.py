@@ -110,10 +110,10 @@ def boot(kernel: Kernel, packed_image: Path) -> dict[str, Any]:
         command = _make_command(kernel, disk)
         for _ in range(TRIES - 1):
             try:
-                return read_report(*_run(command, BOOT_TIMEOUT))
+                return read_report(*run(command, BOOT_TIMEOUT))
             except EmulatorFailed as problem:
                 print(f"{kernel.package} boots again: {problem}")
-        return read_report(*_run(command, BOOT_TIMEOUT))
+        return read_report(*run(command, BOOT_TIMEOUT))
 
 
 def read_report(status: int | None, console: str) -> dict[str, Any]:
@@ -138,12 +138,12 @@ def _make_command(kernel: Kernel, disk: Path) -> list[str]:
     return [*make_emulator_command(kernel), *accelerator, "-initrd", str(disk)]
 
 
-def make_emulator_command(kernel: Kernel) -> list[str]:
+def make_emulator_command(kernel: Kernel, memory: str = "768M") -> list[str]:
     program, *board = EMULATORS[kernel.architecture]
     if shutil.which(program) is None:
         raise LabError(f"{program} is missing: run `hack/setup.sh long`")
     return [
-        *(program, *board, "-m", "768M", "-nodefaults", "-nographic", "-no-reboot", "-serial", "stdio"),
+        *(program, *board, "-m", memory, "-nodefaults", "-nographic", "-no-reboot", "-serial", "stdio"),
         *("-kernel", str(kernel.file)),
         *("-append", f"console={CONSOLES[kernel.architecture]} {OPTIONS} {FIXED_ADDRESSES} {SLOW_CLOCKS}"),
     ]
@@ -158,12 +158,12 @@ def _has_kvm(kernel: Kernel) -> bool:
     answer = cache_directory("kernels") / f"kvm-{this_boot}"
     with alone_in(answer.parent):
         if not answer.exists():
-            _, console = _run([*make_emulator_command(kernel), "-accel", "kvm", "-cpu", "host"], KVM_TIMEOUT)
+            _, console = run([*make_emulator_command(kernel), "-accel", "kvm", "-cpu", "host"], KVM_TIMEOUT)
             answer.write_text(json.dumps("Unable to mount root fs" in console))
         return json.loads(answer.read_text())
 
 
-def _run(command: Sequence[str], timeout: float) -> tuple[int | None, str]:
+def run(command: Sequence[str], timeout: float) -> tuple[int | None, str]:
     """Return the exit status, or None after the timeout, and the output."""
     # `timeout` also ends the machine if the test is killed.  It signals all processes of user-mode Linux.
     limited = ["timeout", "--signal=KILL", str(timeout + 5), "nice", "-n", "5", *command]
