@@ -484,7 +484,9 @@ def _retest_after_member_change(
     path: PathState, old: MemberStatus | None, new: MemberStatus | None, now: float, *, has_new_macs: bool
 ) -> None:
     """Test a path again at once if gossip has news about its node."""
-    if _is_working(old) and not _is_working(new) and path.is_up:
+    has_failed = _is_working(old) and not _is_working(new)
+    has_lost_link = old is not None and new is not None and not set(new.unable).issubset(old.unable)
+    if (has_failed or has_lost_link) and path.is_up:
         path.silent_since, path.frame_test = now, Schedule()
     elif _is_working(new) and (new != old or has_new_macs):
         path.frame_test = Schedule()

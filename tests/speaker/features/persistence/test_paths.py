@@ -143,6 +143,18 @@ class Lan:
         return self.nodes_with("takes_new")  # the peers to which the BPF program sends new flows
 
 
+def test_a_peer_that_reports_a_failed_interface_is_silent_until_it_replies():
+    """Gossip uses another LAN, and still reaches it.  Its UDP flows must not wait for two missed tests."""
+    lan = Lan()
+    lan.run(1.0)
+    lan.cut("b")
+    lan.gossip(unable=(7,))  # the interface of c is on another LAN
+    lan.run(0.0)
+    assert lan.nodes_with("answers") == "c"
+    lan.gossip(unable=(7,), lacks_kube_proxy=True)
+    assert lan.nodes_with("answers") == "c"
+
+
 def test_a_node_is_asked_only_after_it_has_replied():
     lan = Lan()
     lan.cut("c")
