@@ -37,6 +37,8 @@ from lab.services import pool_manifests as lab_pools
 
 REST_BEFORE: Final = 10.0
 """Seconds without a write to the API before the measurement.  Until then, speakers repeat announcements."""
+WRITTEN: Final = ("/api/v1/services", "/apis/metallb.io/v1beta1/servicel2statuses")
+"""The objects whose writes count.  The controller renews its Lease all the time."""
 PATIENCE: Final = 600.0
 TICKS: Final = os.sysconf("SC_CLK_TCK")
 
@@ -88,18 +90,23 @@ def memory(pid: int) -> tuple[float, float, float]:
     return sizes["Pss:"] / 1024, sizes["Rss:"] / 1024, int(peak) / 1024
 
 
+def read_versions(api: Rest) -> set[str]:
+    return {
+        item["metadata"]["resourceVersion"] for path in WRITTEN for item in api.request("GET", path)["items"]
+    }
+
+
 async def rest(api: Rest, label: str) -> None:
-    """Wait until no program has written to the API for `REST_BEFORE` seconds."""
+    """Wait until no program has written a Service or its status for `REST_BEFORE` seconds."""
     began = still_since = time.monotonic()
-    revision = ""
+    versions: set[str] = set()
     while (now := time.monotonic()) - still_since < REST_BEFORE:
         if now - began > PATIENCE:
             raise LabError(f"{label}: something is still being written after {PATIENCE:g} s")
-        listed = await trio.to_thread.run_sync(api.get, "/api/v1/namespaces")
-        newest = str((listed or {})["metadata"]["resourceVersion"])
-        if newest != revision:
-            revision, still_since = newest, now
-        await trio.sleep(0.5)
+        newest = await trio.to_thread.run_sync(read_versions, api)
+        if newest != versions:
+            versions, still_since = newest, now
+        await trio.sleep(2.0)
     print(f"{label}: the last write was {still_since - began:.0f} s later; load {os.getloadavg()[0]:.1f}")
 
 
