@@ -47,7 +47,7 @@ class Case(NamedTuple):
 
 
 CASES: Final = (
-    Case("a pod comes or goes", "s0", ([OWNER, OTHER], [OWNER])),
+    Case("a second node gets or loses a pod", "s0", ([OWNER, OTHER], [OWNER])),
     Case("the same with the policy Local, which changes the candidates", "s9", ([OWNER, OTHER], [OWNER])),
     Case("the last pod goes or returns, and the VIP with it", "s1", ([], [OWNER])),
 )
