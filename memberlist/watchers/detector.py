@@ -268,6 +268,7 @@ class FailureDetector:
             if watched.member.ip_and_port[0] != report.address:
                 continue
             watched.is_host_responsive = report.address in self._responsive_hosts
+            watched.counts_flaps |= watched.is_host_responsive and len(self._watched) > 1
             if report.state is HostState.SILENT:
                 effects += self._check_at_once(watched, report.since, now)
             elif report.state is not HostState.PORT_CLOSED:

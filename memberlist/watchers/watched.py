@@ -39,6 +39,8 @@ SIMILAR_PAUSE_RATIO: Final = 0.75
 """A pause of at least this fraction of the longest one restarts `PAUSE_LIFETIME`."""
 PAUSE_LIFETIME: Final = 600.0
 """Seconds for which a pause is remembered."""
+BACKLOG_WEIGHT: Final = 3.0
+"""Seconds for which each second of a pause stays in the `PauseBacklog`."""
 
 
 @dataclass(slots=True)
@@ -62,6 +64,21 @@ class PauseHistory:
     def expected(self, now: float, limit: float) -> float:
         """Return for how many seconds the member may be silent without a failure."""
         return min(PAUSE_MARGIN * self.longest, limit) if now - self.at <= PAUSE_LIFETIME else 0.0
+
+
+@dataclass(slots=True)
+class PauseBacklog:
+    """Adds up a host's pauses.  If they fill over a third of the time, it flaps, and none is expected."""
+
+    _drained_at: float = -NEVER
+
+    def add(self, since: float, now: float, limit: float) -> None:
+        """Record a silence.  `limit`: the longest single pause that is expected."""
+        drained_at = max(self._drained_at, since) + BACKLOG_WEIGHT * (now - since)
+        self._drained_at = min(drained_at, now + 2 * BACKLOG_WEIGHT * limit)
+
+    def exceeds(self, limit: float, now: float) -> bool:
+        return self._drained_at - now > BACKLOG_WEIGHT * limit
 
 
 MIN_MISSED_PINGS: Final = 4
@@ -156,6 +173,8 @@ class WatchedMember:
     """True if the member has replied to at least one ping."""
     is_host_responsive: bool = False
     """True if the member's host replies to pings."""
+    counts_flaps: bool = False
+    """True once its host has replied.  Never with only two members: neither can tell whose link flaps."""
     has_open_connection: bool = False
     """True while an idle TCP connection to the member is open.  It ends when the member's process ends."""
     ping_at: float = 0.0
@@ -168,6 +187,7 @@ class WatchedMember:
     """Pauses of the member in which its host replied, or was not pinged."""
     host_pauses: PauseHistory = field(default_factory=PauseHistory)
     """Pauses in which the host did not reply either."""
+    backlog: PauseBacklog = field(default_factory=PauseBacklog)
     rtt: float = 0.0
     rtt_deviation: float = 0.0
     least_rtt: float = 0.0
@@ -226,6 +246,9 @@ class WatchedMember:
 
     def _learn_pause(self, check: IndirectCheck, now: float) -> None:
         """Remember the silence that has just ended, so that an equal one causes no suspicion."""
+        # After its first pause, a host is on probation, and its further ones come without evidence.
+        if self.counts_flaps and not self.is_host_responsive:
+            self.backlog.add(check.since, now, self.timing.longest_pause)
         was_down = isinstance(check, Suspected) and now - check.suspected_at >= FALSE_POSITIVE_WINDOW
         if was_down or check.evidence.port_closed or check.evidence.connection_ended:
             return  # it has failed or restarted, which is no pause
@@ -343,7 +366,7 @@ class WatchedMember:
 
     def time_for_pauses(self, now: float, *, with_host: bool) -> float:
         """Return the part of `failure_timeout` that the member gets because it has paused before."""
-        if self._connection_ended:
+        if self._connection_ended or self.backlog.exceeds(self.timing.longest_pause, now):
             return 0.0
         pauses = self.host_pauses if with_host else self.pauses
         expected = pauses.expected(now, self.timing.longest_pause)
