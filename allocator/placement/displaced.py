@@ -28,6 +28,9 @@ MOVE_TIMEOUT: Final = 30.0
 MINORITY_DELAY: Final = 60.0
 """Replaces `SETTLE_DELAY` if the VIP's node reaches only a minority of the speakers.  When a whole cluster
 boots, the first speaker has all VIPs until the other speakers run."""
+REUNION_DELAY: Final = 1.0
+"""After a failover, as with two nodes, that delay ends this many seconds after the majority is back.  Until
+the annotation follows, nobody can place the VIP on its former node."""
 TAINT_DELAY: Final = 60.0
 """Replaces `SETTLE_DELAY` if a taint keeps the speaker away from the annotated node.  If that was only for a
 moment, the VIPs return."""
@@ -41,6 +44,7 @@ class _Displacement:
     """Unix time at which the controller noticed the difference."""
     until: float
     """Unix time at which the annotation follows."""
+    is_failover: bool
 
 
 class DisplacedVips:
@@ -50,6 +54,8 @@ class DisplacedVips:
         self._chooser = chooser
         self._displacements: dict[str, _Displacement] = {}
         """By Service."""
+        self._awaiting_majority: dict[str, set[str]] = {}
+        """For each node in the minority, the Services that have failed over to it."""
         self.timers = ServiceTimers()
         """The times at which to call `take_settled`."""
 
@@ -57,12 +63,13 @@ class DisplacedVips:
         self._displacements.pop(service, None)
 
     def note_and_check_overdue(
-        self, service: str, announcing: str, annotated: str, *, is_edit: bool, now: float
+        self, service: str, announcing: str, annotated: str, *, is_edit: bool, is_failover: bool, now: float
     ) -> bool:
         """Record that a Service is displaced.  Return whether its annotation should have followed already.
 
         `announcing`: the node that has the VIP.  `annotated`: the node in the annotation.  `is_edit`:
-        the annotation has just changed, and the VIP has not moved yet.
+        the annotation has just changed, and the VIP has not moved yet.  `is_failover`: the VIP had another
+        owner before, unlike in a cluster that boots.
         """
         last = self._displacements.get(service)
         if last is not None and (last.announcing_node, last.annotated_node) == (announcing, annotated):
@@ -73,11 +80,12 @@ class DisplacedVips:
             delay = MOVE_TIMEOUT
         else:
             delay = CORDON_DELAY if self._chooser.is_cordoned(announcing) else SETTLE_DELAY
-        self._schedule(service, _Displacement(announcing, annotated, now, now + delay))
+        self._schedule(service, _Displacement(announcing, annotated, now, now + delay, is_failover))
         return False
 
     def take_settled(self, now: float) -> Iterator[tuple[str, str]]:
         """Yield each Service whose annotation must follow now, with the node that announces it."""
+        self._end_minority_delays(now)
         for service in self.timers.take_expired(now):
             displacement = self._displacements.get(service)
             # The timer is obsolete: the VIP has returned, or has a newer timer.
@@ -86,8 +94,17 @@ class DisplacedVips:
             minority_until = displacement.since + MINORITY_DELAY
             if displacement.announcing_node in self._chooser.in_minority and now < minority_until:
                 self._schedule(service, replace(displacement, until=minority_until))
+                if displacement.is_failover:
+                    self._awaiting_majority.setdefault(displacement.announcing_node, set()).add(service)
             else:
                 yield service, displacement.announcing_node
+
+    def _end_minority_delays(self, now: float) -> None:
+        for node in self._awaiting_majority.keys() - self._chooser.in_minority:
+            for service in self._awaiting_majority.pop(node) & self._displacements.keys():
+                displacement = self._displacements[service]
+                if displacement.until == displacement.since + MINORITY_DELAY:
+                    self._schedule(service, replace(displacement, until=now + REUNION_DELAY))
 
     def _schedule(self, service: str, displacement: _Displacement) -> None:
         self._displacements[service] = displacement

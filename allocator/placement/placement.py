@@ -45,7 +45,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
-from crier.kube.model.states import ConfigurationState, ServiceL2Status
+from crier.kube.model.states import OWNER_FAILED, ConfigurationState, ServiceL2Status
 from crier.ops.containment import Failures
 
 
@@ -165,7 +165,12 @@ class Placement:
         # If the previous annotation named the announcing node, a difference now means that the annotation was
         # edited, and not that the VIP has failed over.
         is_edit = annotated in self.chooser.nodes and previous == announcing
-        if self._displaced.note_and_check_overdue(key, announcing, annotated, is_edit=is_edit, now=now):
+        is_failover = any(
+            each.takeover_reason.startswith(OWNER_FAILED) for each in self._statuses.groups[key]
+        )
+        if self._displaced.note_and_check_overdue(
+            key, announcing, annotated, is_edit=is_edit, is_failover=is_failover, now=now
+        ):
             self._due_annotations[key] = announcing  # the last write did not take effect
 
     def _review_sharers(self, key: str, addresses: tuple[str, ...]) -> None:

@@ -146,17 +146,20 @@ class Reporter:
             await self._announced_due.wait()
             if (sent := self._sender.desired_state) is None:
                 continue
+            members = {member.name for member in self._dataplane.member_statuses}
             for change in self.announced.update(self._planner.plan, sent.generation, self._dataplane):
                 service = self._watches.services.objects.get(change.service)
                 if event := report_change(change, service, self._node, self._is_reporter):
                     self._record_event(event)
-                self._note_takeover(change)
+                self._note_takeover(change, members)
             self.l2_statuses.wake()
 
-    def _note_takeover(self, change: Change) -> None:
+    def _note_takeover(self, change: Change, members: set[str]) -> None:
         notes, plan, availability = self.l2_statuses.notes, self._planner.plan, self._dataplane.availability
         if isinstance(change, Assigned):
-            notes[change.service] = describe_takeover(change, self._node, plan, availability, unix_time())
+            notes[change.service] = describe_takeover(
+                change, self._node, plan, availability, unix_time(), members=members
+            )
         elif isinstance(change, Withdrawn):
             notes.pop(change.service, None)
 

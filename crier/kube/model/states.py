@@ -66,6 +66,8 @@ MAX_LISTED: Final = 16
 """Limit for the nodes or clients in one of these annotations."""
 TAKEN_OVER_AT_ANNOTATION: Final = "crier.dev/taken-over-at"
 TAKEOVER_REASON_ANNOTATION: Final = "crier.dev/takeover-reason"
+OWNER_FAILED: Final = "no answer from"
+"""Begins the reason if the speaker has seen the former owner fail."""
 UNPLACED_ANNOTATION: Final = "crier.dev/unplaced"
 
 RECONCILED: Final = "Reconciled"

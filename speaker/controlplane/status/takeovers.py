@@ -6,7 +6,14 @@ annotations of the new ServiceL2Status, where the controller finds them later.
 
 from __future__ import annotations
 
-from crier.kube.model.states import TAKEN_OVER_AT_ANNOTATION, TAKEOVER_REASON_ANNOTATION, UNPLACED_ANNOTATION
+from collections.abc import Container
+
+from crier.kube.model.states import (
+    OWNER_FAILED,
+    TAKEN_OVER_AT_ANNOTATION,
+    TAKEOVER_REASON_ANNOTATION,
+    UNPLACED_ANNOTATION,
+)
 from crier.kube.model.timestamps import format_time
 from speaker.controlplane.l2.announced_services import Assigned
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
@@ -14,16 +21,25 @@ from speaker.ipc.availability import STAND_IN_ENDED, Availability
 
 
 def describe_takeover(
-    change: Assigned, node: str, plan: L2Plan, availability: Availability, now: float
+    change: Assigned,
+    node: str,
+    plan: L2Plan,
+    availability: Availability,
+    now: float,
+    *,
+    members: Container[str],
 ) -> dict[str, str]:
-    """Return the annotations; none if the Service was placed on this node.  `now`: the Unix time."""
+    """Return the annotations; none if the Service was placed on this node.
+
+    `now`: the Unix time.  `members`: the nodes that gossip knows.  In a cluster that boots, it lacks some.
+    """
     planned = plan.services[change.service]
     former = planned.placed_on
     if former == node:
         return {}
     why = change.why
-    if former and not availability.is_reachable(former) and former not in availability.away:
-        why = why if why.startswith(STAND_IN_ENDED) else f"no answer from {former}"
+    if former in members and not availability.is_reachable(former) and former not in availability.away:
+        why = why if why.startswith(STAND_IN_ENDED) else f"{OWNER_FAILED} {former}"
     elif former and (obstacle := _explain_obstacle(planned, plan, availability)):
         why = f"{former}: {obstacle}"
     if former in plan.cordoned:
@@ -33,7 +49,7 @@ def describe_takeover(
 
 
 def _explain_obstacle(planned: PlannedService, plan: L2Plan, availability: Availability) -> str:
-    """Return why a Service cannot be on the working node on which it was placed; "" if it can."""
+    """Return why a Service cannot be on the node on which it was placed; "" if it can."""
     decision, former = plan.decisions[planned.service.key], planned.placed_on
     if objection := decision.why_not_candidate(former):
         return objection.text

@@ -20,7 +20,13 @@ from typing import Any
 
 import pytest
 
-from allocator.placement.displaced import MINORITY_DELAY, MOVE_TIMEOUT, SETTLE_DELAY, TAINT_DELAY
+from allocator.placement.displaced import (
+    MINORITY_DELAY,
+    MOVE_TIMEOUT,
+    REUNION_DELAY,
+    SETTLE_DELAY,
+    TAINT_DELAY,
+)
 from allocator.placement.endpoint_index import EndpointIndex, SliceSummary
 from allocator.placement.placement import Placement
 from crier.election.candidates import ServiceOptions
@@ -181,6 +187,21 @@ def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: Wo
     world.wait(SETTLE_DELAY)
     world.wait(MINORITY_DELAY - SETTLE_DELAY)  # this time the other speakers stay away, so s1 follows
     assert world.count_per_node()[NODES[0]] == 2, "the others do not return"
+
+
+@pytest.mark.parametrize("reason", ["no answer from a", "a: its speaker is not reachable"])
+def test_the_annotation_follows_a_failover_as_soon_as_the_majority_is_back(world: World, reason: str) -> None:
+    before = world.allocate("web", "10.20.30.1")
+    after = next(name for name in NODES if name != before)
+    world.set_nodes(*map(node, NODES), minority=after)
+    world.report_owner("web", after, takeover_reason=reason)
+    world.wait(SETTLE_DELAY)
+    world.wait(10.0)
+    world.set_nodes(*map(node, NODES))
+    world.run_pass()
+    assert world.node_of("web") == before, "the VIP may return after a partition"
+    world.wait(REUNION_DELAY)
+    assert world.node_of("web") == (after if "no answer" in reason else before), "the other is a boot"
 
 
 def test_speakers_have_more_time_to_obey_an_edited_annotation(world: World) -> None:

@@ -43,15 +43,23 @@ def test_a_takeover_names_what_happened_to_the_former_node(former, pods, availab
         Assigned(web.key, web.ingress_ips, "a hands it over"),
         plan(cluster, "b", ServiceOptions()),
     )
-    assert why in describe_takeover(change, "b", planned, availability, 0)[TAKEOVER_REASON_ANNOTATION]
-    assert not describe_takeover(change, "a", planned, availability, 0)
+    assert (
+        why
+        in describe_takeover(change, "b", planned, availability, 0, members="ab")[TAKEOVER_REASON_ANNOTATION]
+    )
+    assert not describe_takeover(change, "a", planned, availability, 0, members="ab")
 
 
-def test_the_end_of_a_stand_in_is_not_described_as_silence() -> None:
+@pytest.mark.parametrize(
+    ("members", "why"), [("ab", STAND_IN_ENDED), ("b", "a: its speaker is not reachable")]
+)
+def test_neither_the_end_of_a_stand_in_nor_a_boot_is_described_as_silence(members, why) -> None:
     web = service("web", "10.20.30.1", placed_on="a")
     cluster = view(
         [web], [slice_of("web", endpoint("b"))], [node("a"), node("b")], configuration(ad_object())
     )
     change = Assigned(web.key, web.ingress_ips, STAND_IN_ENDED)
-    found = describe_takeover(change, "b", plan(cluster, "b", ServiceOptions()), Availability({"b"}), 0)
-    assert found[TAKEOVER_REASON_ANNOTATION] == STAND_IN_ENDED
+    found = describe_takeover(
+        change, "b", plan(cluster, "b", ServiceOptions()), Availability({"b"}), 0, members=members
+    )
+    assert found[TAKEOVER_REASON_ANNOTATION] == why
