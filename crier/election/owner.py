@@ -35,6 +35,10 @@ class Nodes(Protocol):
     def hung(self) -> AbstractSet[str]:
         """The nodes whose kernel replies, but whose programs seem to stand still."""
 
+    @property
+    def flapping(self) -> AbstractSet[str]:
+        """The nodes that keep failing."""
+
     def can_get_packets(self, node: str, network_id: int) -> bool:
         """Return whether the node can get the packets for a VIP, even if its speaker is restarting."""
 
@@ -60,8 +64,8 @@ def find_owner(
     `tiers`: the sizes of the tiers, in the order of `candidates`.  If empty, MetalLB's election applies: the
     first available candidate owns the VIP.
     `recorded_owner`: the node in the VIP's record, or None without a record.  This node keeps the VIP, unless
-    it cannot serve the VIP, or a node of a better tier can.
-    `prefer_first`: True if the first candidate shall replace an owner of the same tier.
+    it cannot serve the VIP, or a node of a better tier can, and is not flapping.
+    `prefer_first`: True if the first candidate shall replace a working owner, even if it is flapping.
     `only_pod_node`: the node that has all ready pods.  If it hangs, no other node could serve better.
     """
     owner = _find_living_owner(nodes, candidates, network_id, recorded_owner)
@@ -74,16 +78,20 @@ def find_owner(
     if not tiers:
         available = (name for name in candidates if name == owner or is_eligible(name, network_id))
         return _elect_as_metallb(nodes, available)
+    if (
+        prefer_first
+        and owner
+        and (first := _find_healthy(nodes, candidates[:1], network_id, nodes.can_respond))
+    ):
+        return first
+    owner_works = owner is not None and not _has_failed_check(nodes, owner, network_id)
+    held_down = nodes.flapping if owner_works else frozenset()
     # The best tier with a node that can serve wins.  Within that tier, the owner stays.
     for tier in split_into_tiers(candidates, tiers):
-        has_working_owner = (
-            owner is not None and owner in tier and not _has_failed_check(nodes, owner, network_id)
-        )
-        if has_working_owner:
-            is_best_tier = tier[0] == candidates[0]
-            challengers = tier[:1] if prefer_first and is_best_tier else ()
-            return _find_healthy(nodes, challengers, network_id, nodes.can_respond) or owner
-        if healthy := _find_healthy(nodes, tier, network_id, is_eligible):
+        if owner_works and owner in tier:
+            return owner
+        challengers = (name for name in tier if name not in held_down)
+        if healthy := _find_healthy(nodes, challengers, network_id, is_eligible):
             return healthy
     # No node is known to be healthy, so a move would reset connections for nothing.
     return owner or find_responding_candidate(nodes, candidates, network_id)

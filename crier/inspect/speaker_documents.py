@@ -81,6 +81,8 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     """True if even the node's kernel has been silent for longer than that."""
     hung: bool = False
     """True if the node replies to pings, but its speaker has vanished without announcing its stop."""
+    flapping: bool = False
+    """True if the node keeps failing, so that no VIP returns to it until its hold-down ends."""
 
 
 class CandidateGroup(msgspec.Struct, frozen=True):

@@ -7,6 +7,7 @@ move back and forth.
 from __future__ import annotations
 
 import math
+from collections.abc import Container, Iterable
 from typing import Final
 
 FIRST_HOLD: Final = 60.0
@@ -26,6 +27,7 @@ class HoldDown:
 
     def __init__(self) -> None:
         self.is_down = False
+        self.failed_at = -math.inf
         self._hold = 0.0
         """The present hold time in seconds; 0 after a first failure."""
         self._succeeds_since = math.inf
@@ -46,7 +48,7 @@ class HoldDown:
         if not self.is_down:
             has_failed_lately = now - self._recovered_at < MAX_HOLD
             self._hold = min(max(2 * self._hold, FIRST_HOLD), MAX_HOLD) if has_failed_lately else 0.0
-        self.is_down = True
+        self.is_down, self.failed_at = True, now
         self._succeeds_since = math.inf
 
     def record_success(self, now: float) -> None:
@@ -54,3 +56,26 @@ class HoldDown:
         if now >= self.ends_at:
             self.is_down = False
             self._recovered_at = now
+
+
+class FlappingNodes:
+    """Finds the other nodes that keep failing.  A node itself notices no freeze, and forgets a reboot."""
+
+    def __init__(self) -> None:
+        self.names: frozenset[str] = frozenset()
+        self.due_at = math.inf
+        """The time at which the next hold-down ends, if `update` is called."""
+        self._hold_downs: dict[str, HoldDown] = {}
+
+    def update(self, newly_failed: Iterable[str], running: Container[str], now: float) -> None:
+        """Count the new failures, and end the hold-downs whose time is over."""
+        for name in newly_failed:
+            self._hold_downs.setdefault(name, HoldDown()).record_failure(now)
+        for name, hold_down in tuple(self._hold_downs.items()):
+            # A hold-down also ends on time if the node's speaker has stopped meanwhile.
+            if name in running or now >= hold_down.ends_at:
+                hold_down.record_success(now)
+            if now > hold_down.failed_at + 2 * MAX_HOLD:  # the node may have been deleted
+                del self._hold_downs[name]
+        self.names = frozenset(name for name, each in self._hold_downs.items() if each.is_flapping)
+        self.due_at = min((self._hold_downs[name].ends_at for name in self.names), default=math.inf)

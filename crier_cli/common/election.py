@@ -134,6 +134,9 @@ class Election:
         # A move off a cordoned node may go anywhere.  The other moves go to the nodes with ready pods.
         wanted = self.view.nodes.keys() if move.reason is MoveReason.CORDON else move.ready_nodes
         refusals = {node: self._explain_refusal(group, owner, node) for node in sorted({*wanted} - {owner})}
+        if not move.reason.is_urgent:
+            flapping = (node for node, why in refusals.items() if node in self.speakers.flapping and not why)
+            refusals |= dict.fromkeys(flapping, "it keeps failing, and must first work for a while")
         targets = frozenset(node for node in move.targets if not refusals.get(node))
         return DueMove(move._replace(targets=targets), "" if targets else _join_refusals(move, refusals))
 
@@ -366,6 +369,7 @@ def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
         unable=majority(lambda each: each.unable),
         away=any(majority(lambda each: [each.away])),
         hung=any(majority(lambda each: [each.hung])),
+        flapping=any(each.flapping for each in reports),  # the node itself and new speakers do not know
         lacks_kube_proxy=any(majority(lambda each: [each.lacks_kube_proxy])),
         unheard=majority(lambda each: each.unheard),
         kube_proxy_failed=any(majority(lambda each: [each.kube_proxy_failed])),

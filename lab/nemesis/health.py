@@ -17,6 +17,8 @@ from lab.nemesis.history import EventRun, History, Restart
 
 MIN_SILENCE: Final = 0.2
 """A gap of more than this many seconds between heartbeat replies is a silence: one reply is missing."""
+MAX_INHERITED: Final = 2.35
+"""The most seconds of its hiccup time that a node can have used up before a silence."""
 RECOVERY_TIME: Final = 0.5
 """Seconds for which a node must reply again before it counts as healthy.  Speakers test it every 0.2 s."""
 PATH_TEST_INTERVAL: Final = 0.2
@@ -136,11 +138,18 @@ class Health:
         return not any(span.overlaps(begin, end) for span in self._list_disturbances(node))
 
     def measure_fault(self, nodes: Iterable[str], begin: float, end: float) -> float:
-        """Return the seconds of the longest unbroken fault of these nodes in this period, until `end`."""
-        faults = _merge(span for node in nodes for span in self._unhealthy_spans[node])
-        return max(
-            (min(span.end, end) - span.begin for span in faults if span.overlaps(begin, end)), default=0.0
-        )
+        """Return the seconds of the longest fault of these nodes in this period, until `end`.
+
+        Faults in quick succession share a hiccup time, so each inherits the last one, less half of the gap.
+        """
+        longest = seconds = 0.0
+        ended_at = -float("inf")
+        for span in _merge(span for node in nodes for span in self._unhealthy_spans[node]):
+            inherited = max(0.0, min(seconds, MAX_INHERITED) - (span.begin - ended_at) / 2)
+            seconds, ended_at = inherited + min(span.end, end) - span.begin, span.end
+            if span.overlaps(begin, end):
+                longest = max(longest, seconds)
+        return longest
 
     def measure_successor_time(self, begin: float, end: float) -> float:
         """Return the longest time in this period for which one node could have taken any VIP over."""

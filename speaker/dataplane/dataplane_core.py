@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping, Sequence
-from itertools import islice
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -54,10 +54,10 @@ from speaker.dataplane.effects import (
     SetPingedAddresses,
     Snapshot,
 )
-from speaker.dataplane.l2.carrier import SETTLE_TIME
 from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.respond import Use
+from speaker.dataplane.link_hiccups import LinkHiccups
 from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.ownership.all_vips import BATCH_SIZE, Ownership
 from speaker.dataplane.ownership.effects import (
@@ -112,15 +112,13 @@ class DataPlaneCore:
         """Start without VIPs.  `look_up` returns a member as gossip knows it now; None disables gossip."""
         me = settings.node_name
         self._settings, self._has_gossip = settings, look_up is not None
-        self.own = OwnState(self._find_link_wait)
         self.desired = DecodedState()
         self.ownership = Ownership(
             me, has_gossip=self._has_gossip, policy=settings.conflict_policy, probe_time=settings.probe_time
         )
         self.failover = FailoverTimes(settings.failover_time, self.ownership.has_vips)
-        self.takeover_wait = TakeoverWait(
-            settings.hiccup_time, would_reset=self._would_reset, has_vips=self.ownership.has_vips
-        )
+        self.takeover_wait = TakeoverWait(me, settings.hiccup_time)
+        self.own = OwnState(LinkHiccups(self.takeover_wait, partial(self.ownership.list_successors, me)))
         self.peers = Peers(
             me,
             look_up or (lambda _: None),
@@ -163,6 +161,7 @@ class DataPlaneCore:
         return min(
             self.ownership.frame_count_due_at,
             self.peers.away_nodes.next_deadline(),
+            self.peers.flapping.due_at,
             self.own.interfaces.carrier.next_deadline(),
             self.own.link_hiccups.due_at,
             self.ownership.next_deadline(),
@@ -175,6 +174,8 @@ class DataPlaneCore:
         if now >= self.ownership.frame_count_due_at:
             yield Command.READ_FRAME_COUNTER
         yield from self._ping_nodes(now)
+        if now >= self.peers.flapping.due_at:
+            yield from self._refresh_peers(now)
         if now >= self.own.interfaces.carrier.next_deadline():
             yield Command.READ_LINKS
         if now >= self.own.link_hiccups.due_at:
@@ -289,7 +290,7 @@ class DataPlaneCore:
             yield from self.handle_joined(now)
 
     def set_peers_without_path(self, nodes: frozenset[str]) -> Effects:
-        self.failover.peers_without_path = nodes
+        self.takeover_wait.peers_without_path = nodes
         yield from self._report_failover_time()
 
     def set_ranks(self, ranks: Mapping[int, int], now: float) -> Effects:
@@ -424,11 +425,14 @@ class DataPlaneCore:
             unheard=self.self_checks.own_node.faulty_networks,
             cut_off=self.self_checks.own_node.cut_off_networks,
         )
+        self.peers.own_link_hiccups = self.own.link_hiccups.given_up
         if metadata != self.own.metadata:
             self.own.metadata = metadata
             yield PublishMetadata(member_metadata.encode(metadata))
             self.peers.set_own_metadata(metadata)
             yield from self._apply_member_changes(now)
+        elif self.peers.own_link_hiccups != self.peers.view.own_link_hiccups:
+            yield from self._refresh_peers(now)
 
     def _refresh_peers(self, now: float) -> Effects:
         """Let `Ownership` decide again, because something other than gossip has changed the peers."""
@@ -514,21 +518,8 @@ class DataPlaneCore:
         # `in_use` is the `setting`, but a short one risks false alarms, and needs the BPF program everywhere.
         self.failover.update(self.peers.view)
         self.peers.away_nodes.times = self.failover.derive_ping_times()
-        hiccup_time, view = self._settings.hiccup_time, self.peers.view
-        awaited = (
-            self.failover.select_awaited(self.ownership.me, view.working_nodes, view) if hiccup_time else ()
-        )
+        self.takeover_wait.with_persistence = self.peers.view.with_persistence
+        awaited = sorted(self.takeover_wait.select_awaited(self.peers.view.working_nodes))[:MAX_WATCHED]
         self.own.failover_time = FailoverTime(
-            self.failover.setting, self.failover.in_use, hiccup_time, tuple(islice(awaited, MAX_WATCHED))
+            self.failover.setting, self.failover.in_use, self._settings.hiccup_time, tuple(awaited)
         )
-
-    def _find_link_wait(self) -> float:
-        """Return the seconds for which this node keeps its VIPs although an interface has just failed."""
-        successors = self.ownership.list_successors(self.ownership.me)
-        if self.takeover_wait.is_enabled and any(map(self._would_reset, successors)):
-            # A link that is back counts as failed until it has settled.
-            return self.takeover_wait.seconds + SETTLE_TIME
-        return 0.0
-
-    def _would_reset(self, peer: str) -> bool:
-        return any(self.failover.select_awaited(self.ownership.me, {peer}, self.peers.view))

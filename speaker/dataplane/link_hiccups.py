@@ -1,7 +1,12 @@
 """Holds back the news that an interface of this node has failed, while that may be a hiccup.  Does no I/O.
 
-The news makes other nodes take this node's VIPs at once.  So it waits wherever they would wait for a silent
-node (`peers/takeover_wait.py`).  A *network ID* identifies the LAN of a VIP.
+The news makes other nodes take all of this node's VIPs at once.  So it waits in two cases:
+
+- They would wait for a silent node, too (`peers/takeover_wait.py`).  Then this node keeps its VIPs.
+- Gossip has lost its link, too.  The peers then deal with the silence, and the news would arrive only after
+  the hiccup.  This node gives up the VIPs that they take, so that it does not announce them at its return.
+
+A *network ID* identifies the LAN of a VIP.
 """
 
 from __future__ import annotations
@@ -9,30 +14,56 @@ from __future__ import annotations
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from math import inf
+from typing import NamedTuple
+
+from speaker.dataplane.l2.carrier import SETTLE_TIME
+from speaker.dataplane.peers.takeover_wait import HiccupClock, TakeoverWait
+
+
+class _Hiccup(NamedTuple):
+    until: float
+    takeover_waits: bool
 
 
 class LinkHiccups:
     """Remembers the networks in which this node has just lost its interface."""
 
-    def __init__(self, find_wait: Callable[[], float]) -> None:
-        """`find_wait` returns the seconds for which to hold back a failure that begins now."""
-        self._find_wait = find_wait
-        self._working: AbstractSet[int] = frozenset()
-        self._report_at: dict[int, float] = {}
+    def __init__(self, wait: TakeoverWait, list_successors: Callable[[], AbstractSet[str]]) -> None:
+        """`list_successors` returns the nodes that would take this node's VIPs."""
+        self._wait, self._list_successors = wait, list_successors
+        self._clocks: dict[int, HiccupClock] = {}
+        """One for each network that has ever worked.  Any other gets no wait."""
+        self._hiccups: dict[int, _Hiccup] = {}
 
     @property
     def due_at(self) -> float:
         """The time at which `select_lasting` has a new result."""
-        return min(self._report_at.values(), default=inf)
+        return min((each.until for each in self._hiccups.values()), default=inf)
+
+    @property
+    def given_up(self) -> frozenset[int]:
+        """The networks in a hiccup on which this node keeps only the VIPs that no peer can serve."""
+        return frozenset(network for network, each in self._hiccups.items() if not each.takeover_waits)
 
     def select_lasting(
-        self, network_ids: AbstractSet[int], failed: AbstractSet[int], now: float
+        self, network_ids: AbstractSet[int], failed: AbstractSet[int], now: float, *, has_gossip_link: bool
     ) -> AbstractSet[int]:
-        """Return the `failed` networks to report.  One that has never worked gets no wait."""
-        if newly_failed := failed & self._working:
-            self._report_at |= dict.fromkeys(newly_failed, now + self._find_wait())
-        self._report_at = {
-            network: at for network, at in self._report_at.items() if network in failed and now < at
+        """Return the `failed` networks to report.  A link that is back counts as failed until it settles."""
+        self._clocks = {network: each for network, each in self._clocks.items() if network in network_ids}
+        for network in network_ids - failed:
+            self._clocks.setdefault(network, HiccupClock(self._wait.seconds)).stop(now - SETTLE_TIME)
+        newly_failed = [each for each in self._clocks.keys() & failed if not self._clocks[each].is_running]
+        if newly_failed and self._wait.is_enabled:
+            self._begin_hiccups(newly_failed, now, has_gossip_link=has_gossip_link)
+        self._hiccups = {
+            network: each for network, each in self._hiccups.items() if network in failed and now < each.until
         }
-        self._working = network_ids - failed
-        return failed - self._report_at.keys()
+        return failed - self._hiccups.keys()
+
+    def _begin_hiccups(self, networks: list[int], now: float, *, has_gossip_link: bool) -> None:
+        takeover_waits = bool(self._wait.select_awaited(self._list_successors()))
+        for network in networks:
+            clock = self._clocks[network]
+            clock.start(now)
+            if takeover_waits or not has_gossip_link:
+                self._hiccups[network] = _Hiccup(clock.find_deadline(now) + SETTLE_TIME, takeover_waits)

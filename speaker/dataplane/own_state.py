@@ -10,7 +10,7 @@ connection persistence, which keeps connections alive when a VIP moves.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from crier.net.packets import ip_to_bytes
 from speaker.dataplane.desired_state import VipsByNetwork
@@ -24,7 +24,7 @@ from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, 
 class OwnState:
     """The local node's interfaces, addresses and abilities, which `DataPlaneCore` keeps up to date."""
 
-    def __init__(self, find_link_wait: Callable[[], float] = lambda: 0.0) -> None:
+    def __init__(self, link_hiccups: LinkHiccups) -> None:
         self.generation = 0
         """Serial number of the desired state that is in use."""
         self.network_ids: list[VipsByNetwork] = []
@@ -32,7 +32,7 @@ class OwnState:
         self.knows_members = False
         """True after gossip has received the list of members."""
         self.interfaces = LinkState()
-        self.link_hiccups = LinkHiccups(find_link_wait)
+        self.link_hiccups = link_hiccups
         self.addresses: Mapping[str, str] = {}
         """The interface of each IP address that this node has."""
         self.gossip_address = ""
@@ -59,7 +59,9 @@ class OwnState:
         # One example stands for all VIPs of a network.
         failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
         network_ids = {vip.network_id for vip in examples}
-        lasting = self.link_hiccups.select_lasting(network_ids, failed, now)
+        lasting = self.link_hiccups.select_lasting(
+            network_ids, failed, now, has_gossip_link=self._has_gossip_link(now)
+        )
         missing = {vip.network_id for vip in examples if subnets.lacks_all_named_interfaces(vip.interfaces)}
         # While this speaker is down, a peer responds with the node's first MAC address in each subnet.
         preferred = {names[0] for names in subnets.interfaces.values()}
@@ -79,6 +81,13 @@ class OwnState:
             bid=self.bid,
             vlans=vlans[: member_metadata.MAX_MACS],
             abilities=int(self._list_abilities()),
+        )
+
+    def _has_gossip_link(self, now: float) -> bool:
+        """Return False if gossip's interface has failed, or every cable: a tunnel keeps its carrier."""
+        carrier, interface = self.interfaces.carrier, self.addresses.get(self.gossip_address, "")
+        return not (
+            carrier.have_all_failed(frozenset({interface}), now) or carrier.have_all_failed(None, now)
         )
 
     def _choose_addresses(self) -> dict[str, bytes]:

@@ -76,6 +76,8 @@ class Availability:
     """Pairs of a node and a network ID whose L2Advertisements name only interfaces that it never had."""
     hung: AbstractSet[str] = frozenset()
     """The away nodes whose speaker has vanished seconds ago without a word.  Their pods may hang, too."""
+    flapping: AbstractSet[str] = frozenset()
+    """The nodes that keep failing.  They can serve, but draw no VIP away from a node that works."""
 
     @property
     def working_nodes(self) -> AbstractSet[str]:
@@ -162,6 +164,7 @@ class Availability:
             unable={member.name: frozenset(member.unable) for member in available if member.unable},
             away=select(lambda member: member.away),
             hung=select(lambda member: member.hung),
+            flapping=select(lambda member: member.flapping),
             without_kube_proxy=select(lambda member: member.lacks_kube_proxy),
             kube_proxy_failed=select(lambda member: member.kube_proxy_failed),
             unheard=to_node_network_pairs((member.name, member.unheard) for member in available),

@@ -42,6 +42,7 @@ def add_candidates(
         subnets=group.subnets,
         untried=vip.untried,
         only_pod_node=vip.only_pod_node,
+        placed_on="" if placed_on == candidates[0] else placed_on,
     )
 
 

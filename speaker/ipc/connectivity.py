@@ -57,6 +57,11 @@ class Connectivity(msgspec.Struct, frozen=True, gc=False):
         return Side.FEW if 10 * self.reached < self.known else Side.MINORITY
 
     @property
+    def seems_cut_off(self) -> bool:
+        """True if the fault is probably on this speaker's side.  Of two nodes, neither can tell."""
+        return self.known > 2 and self.side is not Side.MAJORITY
+
+    @property
     def is_large(self) -> bool:
         """True if the cluster has more than `LARGE` speakers."""
         return self.known > LARGE

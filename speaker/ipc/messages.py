@@ -102,7 +102,14 @@ class Vip(msgspec.Struct, frozen=True, gc=False):
     untried: bool = False
     """True if the controller has chosen the address, and replaces it if a probe finds another host."""
     only_pod_node: str = ""
-    """The node that has all ready pods of the Services, if any.  It keeps the VIP even while it hangs."""
+    """The node that has all ready pods of the Services, if any.  It keeps the VIP in a hiccup or a hang."""
+    placed_on: str = ""
+    """The node that the controller has chosen, if that is not the first candidate."""
+
+    @property
+    def placement(self) -> str:
+        """The node that the controller has chosen.  It may be no candidate at the moment."""
+        return self.placed_on or self.candidates[0]
 
 
 class NodeGroup(msgspec.Struct, frozen=True):
@@ -358,6 +365,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """True if even the node's kernel has been silent for longer than that."""
     hung: bool = False
     """True if the node is away, and its speaker has vanished seconds ago without announcing its stop."""
+    flapping: bool = False
+    """True if the node keeps failing, so that no VIP returns to it until its hold-down ends."""
 
 
 class Members(_Message, frozen=True):

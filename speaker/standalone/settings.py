@@ -134,7 +134,7 @@ class Settings:
         default=DEFAULT_HICCUP_TIME,
         minimum="0s",
         maximum="10s",
-        help="for how long a silent machine keeps its VIPs, unless --failover-time is changed; 0s: no wait",
+        help="for how long a silent machine keeps its VIPs; 0s: no wait",
     )
     quorum: bool | None = flags.setting(
         "--quorum",

@@ -2,7 +2,7 @@
 
 The tests of a class share a cluster with pod failover.  Its node `VICTIM` has the VIPs of three Services, and
 the only pod of one.  `start_anew` replaces the speakers, because those that have seen a hiccup are more
-patient with the next.  The hiccup time is long, so that a busy machine cannot stretch an event beyond it.
+patient with the next.  Their hiccup time is long, so that a busy machine cannot stretch an event beyond it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import pytest
 
 from lab.cluster import ClusterSettings
 from lab.hiccups.clients import find_pod
-from lab.hiccups.cluster import LOCAL, NODES, SERVICES, VICTIM, WITHOUT_PERSISTENCE, HiccupCluster
+from lab.hiccups.cluster import CLUSTER, LOCAL, NODES, SERVICES, VICTIM, WITHOUT_PERSISTENCE, HiccupCluster
 from lab.host import run_directory
 from lab.lan import Lan
 from lab.switches.guarded import GuardedLan
@@ -109,6 +109,21 @@ class TestWhereAMoveWouldResetConnections:
     def test_no_connection_ends(self, cluster, event):
         cluster.settle(has_persistence=False)
         check_harmless(cluster, event)
+
+
+@pytest.mark.alone
+def test_with_the_default_times_a_loose_cable_never_moves_the_vip_of_an_only_pod():
+    with open_cluster(variables={}) as cluster:
+        cluster.settle(has_persistence=True)
+        with cluster.watch():
+            for _ in range(3):
+                cluster.lan.cut(VICTIM)
+                time.sleep(0.8)
+                cluster.lan.heal(VICTIM)
+                time.sleep(1.0)
+                assert cluster.list_moved() == [CLUSTER.name, LOCAL.name]
+                time.sleep(2.0)
+        assert cluster.count_unready_pods() == 0
 
 
 class TestBgp:

@@ -20,7 +20,16 @@ from pathlib import Path
 
 import msgspec
 
-from speaker.ipc.messages import HEADER, DesiredState, Seeds, Vip, decode, encode, frame_length
+from speaker.ipc.messages import (
+    HEADER,
+    ConnectionRules,
+    DesiredState,
+    Seeds,
+    Vip,
+    decode,
+    encode,
+    frame_length,
+)
 
 
 class Wanted(msgspec.Struct):
@@ -31,6 +40,8 @@ class Wanted(msgspec.Struct):
     misbehave: str = ""
 
 
+PERSISTENCE = ConnectionRules(ready=True, keeps=True, spreads=False)
+"""As by default.  Otherwise each takeover would wait out the hiccup time."""
 DEAF = threading.Event()
 
 
@@ -65,7 +76,7 @@ def main() -> None:
         if text and text != applied:
             commands = msgspec.json.decode(text, type=Wanted)
             state = DesiredState(commands.generation, commands.vips, leaving=commands.leaving)
-            sock.sendall(encode(Seeds(commands.seeds)) + encode(state))
+            sock.sendall(encode(PERSISTENCE) + encode(Seeds(commands.seeds)) + encode(state))
             applied = text
             misbehave(sock, commands.misbehave, state)
         time.sleep(0.02)

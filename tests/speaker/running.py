@@ -46,7 +46,6 @@ class DataPlane:
             ),
             "CRIER_EXCLUDE_L2_FILE": str(directory / "absent"),
             "CRIER_ML_CONFIG_FILE": str(directory / "absent"),
-            "CRIER_HICCUP_TIME": "0s",  # the fake control plane has no connection persistence
             **environ,
         }
         if gossip:

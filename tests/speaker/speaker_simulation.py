@@ -53,8 +53,10 @@ from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, Vip
+from speaker.settings import DEFAULT_HICCUP_TIME
 from tests.speaker.ownership_helpers import set_reachable
 
+HICCUP_TIME: Final = float(DEFAULT_HICCUP_TIME.removesuffix("s"))
 SYN_TIMEOUT: Final = 1.0
 """Seconds until Linux repeats a SYN.  The time doubles with each further attempt."""
 RETRANSMIT: Final = 0.2
@@ -66,6 +68,7 @@ LAN: Final = parse_subnets(("172.16.0.0/12", "192.0.2.0/24", "2001:db8::/64"))
 (GOSSIP_SUBNET,) = parse_subnets(("10.0.0.0/16",))
 BPF_LOADING: Final = ConnectionRules(ready=False, keeps=False, spreads=False)
 BPF_READY: Final = ConnectionRules(ready=True, keeps=True, spreads=False)
+BPF_OFF: Final = ConnectionRules(ready=True, keeps=False, spreads=False)
 
 _View: TypeAlias = tuple[str, frozenset[str]]
 """A VIP, and the side of a partition from which hosts ask for it."""
@@ -127,7 +130,8 @@ class SpeakerSimulation(Simulation):
         vips: int,
         stand_in_time: float = 0.0,
         failover_time: float = DEFAULT_FAILOVER_TIME,
-        hiccup_time: float = 0.0,
+        hiccup_time: float = HICCUP_TIME,
+        without_persistence: Collection[str] = (),
         self_check_interval: float = 60.0,
         equal: bool = False,
         has_isolated_ports: bool = False,
@@ -141,6 +145,7 @@ class SpeakerSimulation(Simulation):
             hiccup_time=hiccup_time,
             self_check_interval=self_check_interval,
         )
+        self.without_persistence = frozenset(without_persistence)
         self.bpf_delay = 0.0
         """Seconds from the start of a speaker until its BPF program is ready."""
         self.dead_nodes: set[str] = set()
@@ -379,18 +384,24 @@ class SpeakerSimulation(Simulation):
         return state
 
     def _set_bpf_program(self, speaker: Speaker, state: ConnectionRules) -> None:
+        if state.ready and speaker.name in self.without_persistence:
+            state = BPF_OFF
         self._act(speaker, speaker.core.set_bpf_program(state, self.now))
 
-    def _describe_node(self, speaker: Speaker) -> None:
-        """Tell a speaker the state of its interface and of kube-proxy."""
-        fault, eth0 = self.faults.get(speaker.name), frozenset({"eth0"})
+    def _read_links(self, name: str) -> LinkState:
+        fault, eth0 = self.faults.get(name), frozenset({"eth0"})
         subnets = Subnets(
             {**dict.fromkeys(LAN, ("eth0",)), GOSSIP_SUBNET: (self._gossip_interface,)},
             working=frozenset() if fault is Serving.INTERFACE_DOWN else eth0,
             links=frozenset() if fault is Serving.INTERFACE_MISSING else eth0,
         )
-        link = Link(2, "eth0", _mac(speaker.name), arp=True, ndp=True, carrier=bool(subnets.working))
-        self._act(speaker, speaker.core.set_links(LinkState((link,), subnets), self.now))
+        link = Link(2, "eth0", _mac(name), arp=True, ndp=True, carrier=bool(subnets.working))
+        return LinkState((link,), subnets)
+
+    def _describe_node(self, speaker: Speaker) -> None:
+        """Tell a speaker the state of its interface and of kube-proxy."""
+        self._act(speaker, speaker.core.set_links(self._read_links(speaker.name), self.now))
+        fault = self.faults.get(speaker.name)
         has_failed = fault is Serving.NO_KUBE_PROXY
         kube_proxy = KubeProxyState(not has_failed and fault is not Serving.UNCONFIRMED, has_failed)
         self._act(speaker, speaker.core.set_kube_proxy(kube_proxy, self.now))

@@ -18,7 +18,7 @@ from memberlist.failover_time import DEFAULT_FAILOVER_TIME
 from speaker.dataplane.peers.away_nodes import HUNG_TIME, Peer
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.speaker_simulation import SpeakerSimulation
+from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
 
 NOT_READY_AFTER: Final = 40.0
 """Seconds after which Kubernetes reports a silent node as not ready."""
@@ -38,7 +38,6 @@ CONNECT_TIME: Final = 5.0
 PAUSES: Final = (0.05, 0.15, 0.3, 0.5, 1.0, 2.0, 5.0, 12.0)
 """Average seconds between two events of a story."""
 FAILOVER_TIMES: Final = (DEFAULT_FAILOVER_TIME, DEFAULT_FAILOVER_TIME, 0.02, 0.05, 0.3)
-HICCUP_TIMES: Final = (2.0, 0.0, 2.0)
 SELF_CHECK_INTERVAL: Final = 5.0
 """Much shorter than by default, so that self-checks meet the accidents."""
 BPF_DELAYS: Final = (0.0, 0.0, 0.3, 2.0, 7.0)
@@ -95,7 +94,7 @@ class Story(SpeakerSimulation):
             vips=2,
             stand_in_time=stand_in_time,
             failover_time=self.rng.choice(FAILOVER_TIMES),
-            hiccup_time=HICCUP_TIMES[seed % len(HICCUP_TIMES)],
+            without_persistence=((), self.api_side, (), {"n1"})[seed % 4],
             self_check_interval=SELF_CHECK_INTERVAL,
             lateness=self.rng.choice((0.0, 0.0, 0.02, 0.05)),
             equal=self.rng.random() < 0.5 or is_placed,
@@ -415,8 +414,8 @@ class Story(SpeakerSimulation):
         """
         candidates = next(set(vip.candidates) for vip in self.state.vips if vip.address == address)
         running = {name: one for name, one in self.speakers.items() if name in side and one.host.running}
-        if any(each.peers.view.in_hiccup & each.peers.view.working_nodes for each in running.values()):
-            return False  # a takeover waits for the end of a hiccup
+        if any(self._waits_for_hiccup(each, address) for each in running.values()):
+            return False
         if not any(each.ownership.record(address).version for each in running.values()) and any(
             each.reached and not each.ownership.has_joined
             for each in running.values()
@@ -434,6 +433,16 @@ class Story(SpeakerSimulation):
             == candidates
             for speaker in running.values()
         )
+
+    def _waits_for_hiccup(self, speaker: Speaker, address: str) -> bool:
+        """Return whether a speaker waits for a silent node on which this VIP depends.
+
+        `incidents.py` has the stories that check when it may wait, and for how long.
+        """
+        view, vip = speaker.peers.view, speaker.ownership.vip_state(address)
+        record = speaker.ownership.record(address)
+        needed = {record.node, record.speaker, vip and vip.owner}
+        return not needed.isdisjoint(view.in_hiccup & view.working_nodes)
 
     def _kernel_answers(self, name: str) -> bool:
         return super()._kernel_answers(name) or name in self.booting

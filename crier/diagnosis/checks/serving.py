@@ -66,7 +66,7 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
                 f"other nodes got no replies from it on {interfaces}, {last_resort}",
                 tcpdump_remedy("see whether their ARP or NDP requests arrive", "that node", "arp or icmp6"),
                 grade="possible",
-                evidence="this holds until its speaker restarts",
+                evidence="it tries again by itself, and ever later while the fault lasts",
                 causes=(
                     "a Wi-Fi chip drops ARP requests for other addresses",
                     "the switch drops its replies",

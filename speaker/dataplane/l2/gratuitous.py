@@ -24,6 +24,8 @@ MIN_INTERVAL: Final = 0.025
 """Shortest time in seconds between two rounds of a VIP.  Ten peers that return together request ten rounds,
 but one is enough.
 """
+DEFEND_INTERVAL: Final = 10.0
+"""Shortest time in seconds between two regular defences of a VIP (RFC 5227 section 1.1)."""
 
 Key = TypeVar("Key", bound=Hashable)
 """Identifies one schedule.  The caller uses a VIP and an interface."""
@@ -55,6 +57,8 @@ class _Run(Struct):
     sent_at: float = -inf
     is_overwritten: bool = False
     """True if another speaker has announced the VIP since the last round."""
+    defended_at: float = -inf
+    """When a round last exceeded the budget only because of such a frame, which may have been forged."""
 
 
 class GratuitousSchedule(Generic[Key]):
@@ -82,7 +86,10 @@ class GratuitousSchedule(Generic[Key]):
         if len(offsets := series.value) > len(run.offsets):
             run.began_at, run.offsets = now, offsets
         # The end of a split brain causes several requests, and only the first may exceed the budget.
-        if run.is_overwritten or (series is Series.MOVE and now >= run.sent_at + WINDOW):
+        if series is Series.MOVE and (run.is_overwritten or now >= run.sent_at + WINDOW):
+            self._plan_urgent(key, run, -inf)
+        elif run.is_overwritten and now >= run.defended_at + DEFEND_INTERVAL:
+            run.defended_at = now
             self._plan_urgent(key, run, -inf)
         elif (earliest := max(now, run.sent_at + MIN_INTERVAL)) < run.due_at:
             self._plan(key, run, earliest)

@@ -33,7 +33,7 @@ from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership import machine
 from speaker.dataplane.ownership.conflicts import PROBES
 from speaker.dataplane.ownership.context import Context
-from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, SendRecord
+from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, SendRecord, StopGratuitous
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT
 from speaker.dataplane.ownership.inputs import Inputs
@@ -105,6 +105,7 @@ class Ownership:
         self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
         """The VIPs whose new entries are not applied yet; () removes a VIP."""
         self._unannounced: WorkQueue[Series] = WorkQueue()
+        """The VIPs whose gratuitous ARP must start again or, while they are muted, stop."""
         self.unreported_vips: set[str] = set()
         """The VIPs whose state may have changed.  The report to the control plane empties this set."""
 
@@ -352,7 +353,10 @@ class Ownership:
         # If no frames arrive, `provisional` gives recent takeovers back.  `lan_activity` remembers whether
         # any arrived: if two nodes have lost only each other, the former owner then keeps its VIPs.
         if now >= election.provisional.due_at:
+            muted_before = election.provisional.muted
             election.provisional.handle_frame_count(frames, now, has_majority=election.had_majority(now))
+            for address in sorted(muted_before ^ election.provisional.muted):
+                self._unannounced.put(address, Series.MOVE)
         if now >= election.lan_activity.due_at:
             election.lan_activity.handle_frame_count(frames, now)
 
@@ -387,7 +391,12 @@ class Ownership:
     def _repeat_gratuitous(self, now: float) -> list[Effect]:
         due = dict(self._unannounced.take(BATCH_SIZE))
         due |= dict.fromkeys(self._context.gratuitous_timers.pop_due(now, BATCH_SIZE), Series.MOVE)
-        return [RepeatGratuitous(address, series) for address, series in due.items() if self.owns(address)]
+        muted = self._election.provisional.muted
+        return [
+            StopGratuitous(address) if address in muted else RepeatGratuitous(address, series)
+            for address, series in due.items()
+            if self.owns(address)
+        ]
 
     def next_deadline(self) -> float:
         """Return the time at which to call `tick`: `NEVER` if there is nothing to do."""

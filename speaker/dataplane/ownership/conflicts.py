@@ -13,6 +13,9 @@ an address that the controller has just chosen, and for which no speaker has res
 Switches and hosts believe the last gratuitous ARP that they received.  So the owner defends its VIP with
 gratuitous ARP of its own, at most once every `DEFEND_INTERVAL`.  It never stops responding, because any host
 can forge gratuitous ARP (RFC 5227 section 2.4, rule c).
+
+A speaker that receives nothing takes all VIPs, and announces them for a minute.  Gossip cannot stop it, so
+the majority answers each of its announcements, as fast as the budget of frames allows.
 """
 
 from __future__ import annotations
@@ -46,8 +49,6 @@ DEFEND_DELAY: Final = 0.2
 just returned, which gossip has not reported yet.  An immediate defence would take the VIP back from that
 node.
 """
-DEFEND_INTERVAL: Final = 10.0
-"""Shortest time in seconds between two defences of a VIP (RFC 5227 section 1.1)."""
 
 
 def defend(address: str, sender: Sender, policy: ConflictPolicy) -> Iterator[Effect]:

@@ -127,6 +127,8 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     """True if the owner in the record can get the packets."""
     owner_runs: bool
     """True if the owner's speaker can respond."""
+    awaits_owner: bool = False
+    """True if the owner has all ready pods, and is in a hiccup.  No other node could serve meanwhile."""
     responder_runs: bool
     """True if the responder in the record is a peer, and can respond."""
     responder_runs_until: float = NEVER
@@ -177,6 +179,8 @@ def decide(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
     # This speaker responds, for its node or an away one, but the highest record says something else.
     if (facts.record.node, facts.record.speaker) != (vip.stand_in_for or facts.me, facts.me):
         return _resolve_split_brain(vip, facts, now)
+    if facts.awaits_owner and not isinstance(vip.phase, HandingOver):
+        return Decision(Result.STAND_IN if vip.stand_in_for else Result.RESPOND, facts.record.node, cause.why)
     return _decide_while_responding(facts, cause.why)
 
 
@@ -185,7 +189,7 @@ def _decide_while_not_responding(vip: VipState, facts: Facts, cause: Cause, now:
     # The responder hands the VIP over to this speaker.
     if cause.trigger is Trigger.OFFER and facts.may_start:
         return Decision(Result.RESPOND, facts.me, why)
-    if facts.responder_runs:
+    if facts.responder_runs or facts.awaits_owner:
         # Even the first candidate waits for a handover.  Otherwise two nodes would respond.
         return Decision(Result.FOLLOW, record.node, why, facts.responder_runs_until)
     if facts.may_stand_in:
@@ -342,6 +346,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         is_untried=context.is_untried(vip),
         owner_works=owner_works,
         owner_runs=peers.can_respond(record.node, network_id),
+        awaits_owner=record.node == vip.entry.only_pod_node and _may_return_soon(context, vip, record.node),
         responder_runs=has_other_responder and peers.can_respond(record.speaker, network_id),
     )
     if has_other_responder and now < vip.responder_heard_at + TURN_TIMEOUT:
@@ -356,6 +361,15 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     if facts.may_start and _may_still_get_record(context, vip, now):
         facts.awaits_records_until = context.awaits_records_until
     return facts
+
+
+def _may_return_soon(context: Context, vip: VipState, owner: str) -> bool:
+    """Return whether nothing but a hiccup would cost the owner its VIP."""
+    election = context.election
+    if election.is_stopping or not election.is_in_hiccup(owner, vip.entry):
+        return False
+    interfaces = context.select_own_interfaces(vip)
+    return owner in vip.entry.candidates and not election.reaches_on_lan(owner, vip.entry, interfaces)
 
 
 def _find_end_of_block(context: Context, vip: VipState, record: Record) -> float:
@@ -426,7 +440,7 @@ def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) ->
     interfaces = phase.interfaces if isinstance(phase, Responding) else context.select_own_interfaces(vip)
     sides = election.count_side(rival, interfaces, now)
     facts.side = sides.side
-    facts.is_alone = sides.side is Side.ALONE and sides.known > 2
+    facts.is_alone = sides.side is Side.ALONE and sides.seems_cut_off
     if rival is not None and (outage := election.history.find_last_outage(rival, interfaces)).is_recent(now):
         facts.partitioned_at = outage.began
         # Of two speakers, each was alone.

@@ -47,7 +47,7 @@ from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.availability import STAND_IN_ENDED, Serving
-from speaker.ipc.connectivity import Connectivity, Side
+from speaker.ipc.connectivity import Connectivity, Side, find_majority
 from speaker.ipc.messages import Vip
 
 WITNESSES: Final = 10
@@ -73,6 +73,10 @@ class MembershipChange(Struct, frozen=True):
     """Those of them that are cordoned, not ready or being deleted."""
     hung: AbstractSet[str] = frozenset()
     """Away nodes that have begun to count as hung."""
+    hiccup_over: AbstractSet[str] = frozenset()
+    """Nodes whose speaker is still missing after their hiccup time."""
+    hold_down_over: AbstractSet[str] = frozenset()
+    """Nodes that no longer count as flapping."""
     test_results_changed: AbstractSet[str] = frozenset()
     """Nodes whose tests of kube-proxy or of the LAN have changed their result."""
     forgotten: AbstractSet[str] = frozenset()
@@ -81,7 +85,8 @@ class MembershipChange(Struct, frozen=True):
     """
 
     def __bool__(self) -> bool:
-        return bool(self.may_have_lost_vips or self.returned or self.test_results_changed or self.forgotten)
+        may_get_vips = self.returned or self.hold_down_over
+        return bool(self.may_have_lost_vips or may_get_vips or self.test_results_changed or self.forgotten)
 
     @property
     def why(self) -> str:
@@ -93,8 +98,10 @@ class MembershipChange(Struct, frozen=True):
             ("no answer from the kernel of {}", self.kernel_silent),
             (STAND_IN_ENDED + " before the speaker of {} was back", self.no_longer_away),
             ("{}: " + Serving.HUNG.value, self.hung),
+            ("no answer from {}", self.hiccup_over),
             ("{} lost or gained an interface", self.interfaces_changed),
             ("{} failed or passed a test of kube-proxy or of the LAN", self.test_results_changed),
+            ("{} has stopped flapping", self.hold_down_over),
             ("gossip has removed {}", self.forgotten),
         ):
             if names:
@@ -103,7 +110,7 @@ class MembershipChange(Struct, frozen=True):
 
     @property
     def may_have_lost_vips(self) -> AbstractSet[str]:
-        return self.lost | self.no_longer_away | self.hung | self.interfaces_changed
+        return self.lost | self.no_longer_away | self.hung | self.hiccup_over | self.interfaces_changed
 
 
 class OwnerElection:
@@ -152,15 +159,20 @@ class OwnerElection:
             self.lan_activity.start(now)
         # The VIPs that this speaker was not allowed to take need a new decision, or they keep no responder.
         may_take_more = _reaches_few_peers(before.connectivity) and not _reaches_few_peers(peers.connectivity)
+        # `unable` has the network IDs for which each node has no working interface.
+        interfaces_changed = {name for name, _ in before.unable.items() ^ peers.unable.items()}
+        if before.own_link_hiccups != peers.own_link_hiccups:
+            interfaces_changed.add(self.me)
         return MembershipChange(
             lost=lost,
             returned=returned,
-            # `unable` has the network IDs for which each node has no working interface.
-            interfaces_changed={name for name, _ in before.unable.items() ^ peers.unable.items()},
+            interfaces_changed=interfaces_changed,
             no_longer_away=no_longer_away - returned,
             kernel_silent=no_longer_away & (peers.in_hiccup | peers.down),
             leaving=no_longer_away & peers.leaving,
             hung=peers.hung - before.hung,
+            hiccup_over=before.in_hiccup - peers.in_hiccup - peers.reachable,
+            hold_down_over=before.flapping - peers.flapping,
             test_results_changed=peers.list_changed_test_results(before),
             # `abilities` has a key for each speaker that gossip knows, alive or dead.
             forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else none,
@@ -200,6 +212,11 @@ class OwnerElection:
             self.count_side(self._last_taken_from, self._last_takeover_interfaces, now).side is Side.MAJORITY
         )
 
+    def has_majority_without(self, speaker: str) -> bool:
+        """Return whether this speaker has lost that one, but still reaches the majority."""
+        reached = self.peers.reachable or ()
+        return speaker not in reached and len(reached) >= find_majority(self.peers.connectivity.known)
+
     def count_side(self, rival: str | None, interfaces: Interfaces, now: float) -> Connectivity:
         """Count the speakers on this side, and on both sides, of the partition that has cut `rival` off."""
         known_speakers = self.peers.abilities.keys()
@@ -222,6 +239,12 @@ class OwnerElection:
         if not self.peers.can_get_packets(node, vip.network_id):
             return False
         return node not in self.peers.away or is_on_lan(self.peers.away_macs.get(node, ()), interfaces)
+
+    def is_in_hiccup(self, node: str, vip: Vip) -> bool:
+        """Return whether a peer has only just gone silent, or this node's link for the VIP."""
+        if node == self.me:
+            return vip.network_id in self.peers.own_link_hiccups
+        return node in self.peers.in_hiccup
 
     def choose_entry(self, entries: tuple[Vip, ...]) -> Vip:
         """Return the `Vip` whose candidates count, if Services with different candidates share an address.
@@ -289,15 +312,16 @@ class OwnerElection:
     def find_desired_node(self, state: VipState) -> str | None:
         """Return the node that should own a VIP; None if none can.
 
-        Normally the owner in the record keeps the VIP.  The first candidate replaces it in two cases: the
-        controller has made another node the first candidate since the takeover, or this node's takeover is
-        only provisional.
+        Normally the owner in the record keeps the VIP.  The placed node replaces it in two cases: the
+        placement has changed since the takeover, or this node's takeover is only provisional.
         """
         vip = state.entry
         owner = state.record.node if state.record is not None else None
-        has_new_first_candidate = vip.candidates[0] != state.first_candidate_at_takeover
-        is_provisional = owner == self.me and state.address in self.provisional
-        prefer_first = has_new_first_candidate or is_provisional
+        has_new_placement = vip.placement != state.placement_at_takeover
+        # Of two nodes, neither ever has a majority, and each takes the other for the one that flaps.
+        may_be_own_fault = self.provisional.was_lan_silent or vip.placement not in self.peers.flapping
+        is_provisional = owner == self.me and state.address in self.provisional and may_be_own_fault
+        prefer_first = vip.placement == vip.candidates[0] and (has_new_placement or is_provisional)
         # The owner also loses the VIP if it cannot serve it, or if a node of a better tier can.
         return find_owner(
             self.peers,

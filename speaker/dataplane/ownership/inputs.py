@@ -14,9 +14,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL, defend
+from speaker.dataplane.l2.gratuitous import DEFEND_INTERVAL, Series
+from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, defend
 from speaker.dataplane.ownership.context import Context
-from speaker.dataplane.ownership.effects import Effect, ReportEvent
+from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, ReportEvent
 from speaker.dataplane.ownership.handover import OFFER_DELAY, PendingQueries
 from speaker.dataplane.ownership.legacy_replies import LegacyReplies
 from speaker.dataplane.ownership.legacy_speakers import is_legacy
@@ -35,6 +36,7 @@ from speaker.dataplane.ownership.state import (
     Owned,
     Probing,
     QueryReceived,
+    QuickDefence,
     ReplyReceived,
     Responding,
     Trigger,
@@ -81,6 +83,8 @@ class Inputs:
             case Defence(sender) if isinstance(vip.phase, Owned):
                 vip.phase.defended_at = self._now
                 self._effects.extend(defend(vip.address, sender, self._context.policy))
+            case QuickDefence():
+                self._effects.append(RepeatGratuitous(vip.address, Series.ONCE))
         return None
 
     def confirms(self, vip: VipState, query: QueryReceived) -> bool:
@@ -134,6 +138,9 @@ class Inputs:
         return Cause(why, Trigger.PROBES_ENDED)
 
     def _plan_defence(self, vip: VipState, phase: Owned, sender: Sender) -> None:
+        is_outvoted = sender.speaker is not None and self._election.has_majority_without(sender.speaker)
+        if is_outvoted and not self._timers.has(vip.address, QuickDefence):
+            self._timers.set(vip.address, self._now + DEFEND_DELAY, QuickDefence())
         if not self._timers.has(vip.address, Defence):
             # Two hosts that defend at once would flood the LAN (RFC 5227 section 2.4).
             at = max(self._now + DEFEND_DELAY, phase.defended_at + DEFEND_INTERVAL)

@@ -325,14 +325,14 @@ class Actions:
             self._election.note_takeover(vip.address, node, vip.phase.interfaces, self._now)
 
     def note_placement(self, step: Step) -> None:
-        """Note that the controller has made the present owner the first candidate.
+        """Note that the controller has placed the VIP on its present owner.
 
-        A VIP moves when its first candidate differs from `first_candidate_at_takeover`.  After a failover
-        from node-1 to node-2, that is node-1.  The controller soon makes node-2 the first candidate.  Without
-        this note, a later placement on node-1 would look like no change, and the VIP would stay.
+        A VIP moves when its placement differs from `placement_at_takeover`.  After a failover from node-1 to
+        node-2, that is node-1.  The controller soon places the VIP on node-2.  Without this note, a later
+        placement on node-1 would look like no change, and the VIP would stay.
         """
-        if step.vip.owner == step.vip.entry.candidates[0]:
-            step.vip.first_candidate_at_takeover = step.vip.owner
+        if step.vip.owner == step.vip.entry.placement:
+            step.vip.placement_at_takeover = step.vip.owner
 
     # ------------------------------------------------------------------------------------------ records
 
@@ -344,12 +344,12 @@ class Actions:
     def reassert_record(self, step: Step) -> None:
         """Outbid the record of a second responder, the *rival*, and win its clients back."""
         self.write_record(step)
-        vip, first = step.vip, step.vip.entry.candidates[0]
-        is_moving_to_first = isinstance(vip.phase, HandingOver) and vip.phase.successor == first
-        if is_moving_to_first and step.facts.record.node != first:
-            # A VIP moves only to a first candidate that is new since the takeover.  The rival's record has
-            # counted as a takeover, so make `first` look new again.
-            vip.first_candidate_at_takeover = vip.owner
+        vip, placed = step.vip, step.vip.entry.placement
+        is_moving_there = isinstance(vip.phase, HandingOver) and vip.phase.successor == placed
+        if is_moving_there and step.facts.record.node != placed:
+            # A VIP follows only a placement that is new since the takeover.  The rival's record has counted
+            # as a takeover, so make the placement look new again.
+            vip.placement_at_takeover = vip.owner
         if step.facts.record.speaker != self._me:
             step.vip.reasserted_at = self._now  # so that two rivals do not outbid each other forever
             was_stand_in = step.facts.record.node == self._me
@@ -385,11 +385,10 @@ class Actions:
         """Replace the record by the next version, and broadcast it."""
         is_first_record = vip.record is None
         vip.set_record(Record((vip.record or NO_RECORD).version + 1, node, speaker, was_alone))
-        # When a cluster boots, node-2 may write the first record because the first candidate, node-1, has not
-        # started yet.  Pretend that node-2 was first.  Then node-1 counts as a new first candidate, and gets
-        # the VIP when it runs.
+        # When a cluster boots, node-2 may write the first record because the placed node, node-1, has not
+        # started yet.  Let the placement count as new, so that node-1 gets the VIP when it runs.
         if is_first_record:
-            vip.first_candidate_at_takeover = node
+            vip.placement_at_takeover = node
         if self._election.has_gossip:
             vip.written_at = self._now  # after a partition, this shows who was the owner before it
             self._context.retransmitter.broadcast(vip.address, self._now, self._effects)

@@ -6,6 +6,9 @@ before the gratuitous ARP.  But afterwards it reads its counter of received fram
 so no client has used node-2, and the takeover is *provisional*: the VIP goes back when node-1 is reachable
 again.  Had node-1 really died, frames would have arrived, and the VIP would stay on node-2 for good.
 
+Meanwhile node-2 *mutes* the VIP: it repeats the gratuitous ARP only once the takeover is final.  A repetition
+that left just as the port opens would draw the clients away from node-1.
+
 The data plane calls `add` for each takeover, and then `handle_frame_count` at each `due_at`.
 """
 
@@ -22,6 +25,8 @@ MIN_WAIT: Final = 0.5
 end of a partition, and gossip must find the peers again.  The time is as long as the silence was.
 """
 MAX_WAIT: Final = 3.0
+MUTE_AFTER: Final = 0.12
+"""Seconds without a frame after a takeover.  Two rounds of gratuitous ARP can leave until then."""
 
 
 def find_reading_interval(silence: float) -> float:
@@ -44,11 +49,14 @@ class ProvisionalTakeovers:
         self.due_at = float("inf")
         """The time at which to call `handle_frame_count`."""
         self._addresses: set[str] = set()
+        self.muted: set[str] = set()
         self._state = _State.IDLE
         self._silent_since = 0.0
         self._frames: int | None = None
         """The last reading of the counter; None before the first reading after a takeover."""
         self._may_be_cut_off = False
+        self.was_lan_silent = False
+        """True if the counter has stood still, which is better evidence than the lack of a majority."""
 
     def __contains__(self, address: str) -> bool:
         return self._may_be_cut_off and address in self._addresses
@@ -56,6 +64,7 @@ class ProvisionalTakeovers:
     def add(self, address: str, now: float) -> None:
         """Note a takeover, and start to watch the frame counter."""
         self._addresses.add(address)
+        self.muted.discard(address)
         # If the readings of an earlier takeover still show silence, they count for this one, too.
         if self._state is not _State.AWAITING_FRAME or self._frames is None:
             self._state, self._frames = _State.AWAITING_FRAME, None
@@ -69,11 +78,15 @@ class ProvisionalTakeovers:
         """
         is_first_reading, is_unchanged = self._frames is None, frames == self._frames
         self._frames, silence = frames, now - self._silent_since
+        self.was_lan_silent |= is_unchanged
         self._may_be_cut_off |= is_unchanged or not has_majority
         if self._state is _State.AWAITING_FRAME and (is_first_reading or is_unchanged):
             self.due_at = now + find_reading_interval(silence)
+            if is_unchanged and silence >= MUTE_AFTER and not has_majority:
+                self.muted = set(self._addresses)
         elif self._state is _State.AWAITING_FRAME and self._may_be_cut_off:
             self._state, self.due_at = _State.AWAITING_OWNER, now + min(max(silence, MIN_WAIT), MAX_WAIT)
         else:  # the takeovers are final
-            self._addresses.clear()
-            self._state, self.due_at, self._may_be_cut_off = _State.IDLE, float("inf"), False
+            self._addresses, self.muted = set(), set()
+            self._state, self.due_at = _State.IDLE, float("inf")
+            self._may_be_cut_off = self.was_lan_silent = False

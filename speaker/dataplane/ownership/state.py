@@ -169,7 +169,11 @@ class Defence(Struct, frozen=True):
     sender: Sender
 
 
-Timer: TypeAlias = HandoverOffer | Overdue | NextQuery | NextProbe | Defence
+class QuickDefence(Struct, frozen=True):
+    """Timer: win the clients back from a speaker that the majority has lost."""
+
+
+Timer: TypeAlias = HandoverOffer | Overdue | NextQuery | NextProbe | Defence | QuickDefence
 Input: TypeAlias = ForeignFrame | QueryReceived | ReplyReceived | Timer
 
 
@@ -186,9 +190,9 @@ class VipState:
     """The entry whose candidates count (`OwnerElection.choose_entry`)."""
     record: Record | None = None
     """The highest record that this speaker knows."""
-    first_candidate_at_takeover: str | None = None
-    """The first candidate when the owner got the VIP.  The VIP moves only if the controller makes another
-    node the first candidate.  So a failed node that returns, and is still first, gets nothing back.
+    placement_at_takeover: str | None = None
+    """The placed node when the owner got the VIP.  The VIP moves only if the controller chooses another node.
+    So a failed node that returns gets nothing back, and nor does a candidate that merely becomes the first.
     """
     written_at: float = LONG_AGO
     """When this speaker last wrote the record."""
@@ -209,9 +213,9 @@ class VipState:
     phase: Phase = IDLE
 
     def set_record(self, record: Record) -> None:
-        """Replace the record, and note the first candidate if the owner changes."""
+        """Replace the record, and note the placement if the owner changes."""
         if self.record is None or self.record.node != record.node:
-            self.first_candidate_at_takeover = self.entry.candidates[0]
+            self.placement_at_takeover = self.entry.placement
         self.record = record
 
     @property

@@ -7,10 +7,10 @@ addresses over IP (`kernel_pings.py`).  No ping is sent while all speakers run.
 A starting speaker does not know the away nodes.  Its peers report them when they tell it the VIPs' owners,
 and it then pings them itself.
 
-If the kernel stops replying, the node loses its VIPs until its speaker runs again.  New replies are not
-enough, because a machine that boots replies long before it forwards packets.  A host that forges the
-replies can delay a failover, but at most for the *stand-in time*: the longest time for which a peer, the
-*stand-in*, does proxy ARP for the node's VIPs.
+If the kernel is silent for longer than a hiccup, the node keeps no VIP until its speaker runs again.  New
+replies are not enough, because a machine that boots replies long before it forwards packets.  A host that
+forges the replies can delay a failover, but at most for the *stand-in time*: the longest time for which a
+peer, the *stand-in*, does proxy ARP for the node's VIPs.
 
 All other parts of the speaker use the three further results of these pings:
 
@@ -29,6 +29,7 @@ Each node has one state:
     Lost                  Away       its kernel replies to the first pings
     Lost                  Unknown    its kernel has not replied to a single ping; only the first time
     Lost, Away            Failed     its kernel is silent, the stand-in time is over, or it leaves the cluster
+    Failed, Unknown       Away       its kernel replies at the end of a hiccup, which is too short for a boot
     Failed                Unknown    any speaker returns
     Unknown               Lost       a peer reports it as away
 
@@ -52,7 +53,7 @@ from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.pinger import FIRST_PINGS, MAX_LOST_PINGS, Pinger, PingTimes, Target
 from speaker.dataplane.peers.silences import SilenceLog
-from speaker.dataplane.peers.takeover_wait import LAST_TEST_TIME, TakeoverWait
+from speaker.dataplane.peers.takeover_wait import LAST_TEST_TIME, HiccupClock, TakeoverWait
 from speaker.ipc.connectivity import Connectivity
 
 MAX_EARLY_PINGS: Final = 25
@@ -139,7 +140,7 @@ class _State(Enum):
     AWAY = auto()
     """The speaker is down.  The node keeps its VIPs while its kernel replies."""
     FAILED = auto()
-    """The node keeps no VIP, whatever peers report.  The state lasts until its speaker or another returns."""
+    """The node keeps no VIP, whatever peers report."""
     UNKNOWN = auto()
     """The node keeps no VIP, unless a peer reports it as away."""
 
@@ -148,6 +149,7 @@ class _Node(Struct):
     """Another node."""
 
     name: str
+    clock: HiccupClock
     state: _State = _State.UNKNOWN
     """Only `AwayNodes._enter` changes it."""
     peer: Peer | None = None
@@ -185,7 +187,7 @@ class AwayNodes:
 
     def __init__(self, me: str, stand_in_time: float, wait: TakeoverWait | None = None) -> None:
         """Let a node keep its VIPs without its speaker for at most `stand_in_time` seconds."""
-        self._me, self._stand_in_time, self._wait = me, stand_in_time, wait or TakeoverWait()
+        self._me, self._stand_in_time, self._wait = me, stand_in_time, wait or TakeoverWait(me)
         self.times = PingTimes()
         """May be replaced at any moment.  The new times apply from each node's next ping."""
         self.are_stand_ins_possible = False
@@ -196,7 +198,8 @@ class AwayNodes:
         self._reports: dict[str, _AwayReport] = {}
         self._pingers: dict[str, Pinger] = {}
         self._hiccups: dict[str, _Hiccup] = {}
-        self.down: frozenset[str] = frozenset()
+        self._down_until: dict[str, float] = {}
+        """Infinity while a node that is down is silent."""
         self.hung: frozenset[str] = frozenset()
         self.silences = SilenceLog(me)
         self._side: Connectivity | None = None
@@ -224,6 +227,10 @@ class AwayNodes:
     @property
     def in_hiccup(self) -> AbstractSet[str]:
         return self._hiccups.keys()
+
+    @property
+    def down(self) -> AbstractSet[str]:
+        return self._down_until.keys()
 
     @property
     def macs_by_away_node(self) -> Mapping[str, Mapping[str, bytes]]:
@@ -285,7 +292,6 @@ class AwayNodes:
     def forget(self, name: str) -> None:
         """Drop a dead member that gossip has removed.  Its node may still keep its VIPs."""
         self._unsettled_peers.pop(name, None)
-        self._wait.forget(name)
         if (node := self._nodes.get(name)) is not None:
             node.peer, node.had_second_chance = None, False
             self._drop_if_unused(node)
@@ -379,9 +385,11 @@ class AwayNodes:
     def mark_failed(self, name: str) -> None:
         """Let an away node lose its VIPs, although it may still work.
 
-        A stand-in responds for it, but the hosts on the LAN do not get these ARP replies.
+        A stand-in responds for it, but the hosts on the LAN do not get these ARP replies.  A hiccup explains
+        that, so it must end first.
         """
-        if name in self._names[_State.LOST] or name in self._names[_State.AWAY]:
+        keeps_vips = name in self._names[_State.LOST] or name in self._names[_State.AWAY]
+        if keeps_vips and name not in self._hiccups:
             self._enter(self._nodes[name], _State.FAILED)
 
     def tick(self, now: float) -> dict[str, tuple[Target, ...]]:
@@ -412,7 +420,8 @@ class AwayNodes:
                 self.silences.check_own_side(self._names[_State.SUSPECTED], now)
 
     def next_deadline(self) -> float:
-        return min((pinger.due_at for pinger in self._pingers.values()), default=inf)
+        pings_due_at = (pinger.due_at for pinger in self._pingers.values())
+        return min((*pings_due_at, *self._down_until.values()), default=inf)
 
     def _schedule_ping(self, node: _Node, pinger: Pinger, now: float) -> float:
         """Return the time of the next ping."""
@@ -430,7 +439,7 @@ class AwayNodes:
         slow_ping_at = now + max(shared_interval, SLOW_INTERVAL)
         if not pinger.unanswered_pings or node.state is _State.SUSPECTED:
             return slow_ping_at
-        last_test_at = pinger.heard_at + self._wait.seconds - LAST_TEST_TIME
+        last_test_at = node.clock.find_deadline(pinger.heard_at) - LAST_TEST_TIME
         return min(slow_ping_at, max(last_test_at, now + LAST_TEST_TIME / (MAX_LOST_PINGS + 1)))
 
     # -- transitions ---------------------------------------------------------------------------------------
@@ -438,7 +447,8 @@ class AwayNodes:
     def _handle_running_speaker(self, node: _Node, now: float) -> None:
         """Choose the state of a node whose speaker gossip reaches."""
         node.had_second_chance = False
-        self._wait.handle_return(node.name, now)
+        node.clock.stop(now)
+        self._end_down(node, now)
         self._hiccups.pop(node.name, None)
         if node.state is _State.SUSPECTED:
             return  # a watcher notices a silence before gossip does, so the pings that it has requested go on
@@ -476,26 +486,39 @@ class AwayNodes:
         self._side = None
         for name in names:
             node, pinger = self._nodes[name], self._pingers[name]
-            if name in self._hiccups and (now >= self._hiccups[name].until or node.has_left):
-                del self._hiccups[name]
             if node.state is _State.SUSPECTED and pinger.pings > MAX_EARLY_PINGS:
                 self._enter(node, _State.RUNNING)  # a lost gossip ping must not cause endless pings
-            if node.state in (_State.LOST, _State.AWAY) and not self._takeover_waits(node, pinger, now):
-                self._enter(node, self._choose_state(node, pinger, now))
+            if node.state in (_State.LOST, _State.AWAY) or name in self._hiccups:
+                self._time_silence(node, pinger, now)
+                self._judge(node, pinger, now)
             if node.state in (_State.AWAY, _State.FAILED, _State.UNKNOWN) and name in self._pingers:
                 self._check_whether_down(node, pinger, now)
+        self._down_until = {name: until for name, until in self._down_until.items() if now < until}
         self.hung = self._find_hung(now)
 
-    def _takeover_waits(self, node: _Node, pinger: Pinger, now: float) -> bool:
-        """Return whether a node keeps its state for now.  That is decided once, when its hiccup begins."""
-        if node.name not in self._hiccups and self._wait.is_enabled:
-            until = _find_start_of_silence(node, pinger) + self._wait.seconds
-            if now < until:
-                self._side = self._side or self._count_side()
-                self._hiccups[node.name] = _Hiccup(
-                    until, self._wait.handle_silence(node.name, self._side, now)
-                )
-        return node.name in self._hiccups and self._hiccups[node.name].takeover_waits
+    def _time_silence(self, node: _Node, pinger: Pinger, now: float) -> None:
+        """Note the start or the end of a silence.  At its start, decide once whether the takeover waits."""
+        since = _find_start_of_silence(node, pinger)
+        if since == -inf:
+            node.clock.stop(now)
+        elif self._wait.is_enabled and not node.clock.is_running:
+            node.clock.start(since)
+            self._side = self._side or self._count_side()
+            if self._side.seems_cut_off:
+                node.clock.excuse()  # or a speaker whose own link flaps would soon take all VIPs
+            awaited = self._wait.select_awaited({node.name}, seems_cut_off=self._side.seems_cut_off)
+            self._hiccups[node.name] = _Hiccup(node.clock.find_deadline(since), bool(awaited))
+
+    def _judge(self, node: _Node, pinger: Pinger, now: float) -> None:
+        """Choose the state of a node without a running speaker, unless that must wait for its hiccup."""
+        hiccup, keeps_vips = self._hiccups.get(node.name), node.state in (_State.LOST, _State.AWAY)
+        if hiccup is not None and now < hiccup.until and not node.has_left:
+            may_change = keeps_vips and not hiccup.takeover_waits
+        else:
+            self._hiccups.pop(node.name, None)
+            may_change = keeps_vips or pinger.is_alive
+        if may_change:
+            self._enter(node, self._choose_state(node, pinger, now))
 
     def _count_side(self) -> Connectivity:
         """Count the nodes that still reply, among those that worked until a moment ago.
@@ -514,7 +537,7 @@ class AwayNodes:
         return Connectivity(reached=len(working - missing), known=len(working | missing))
 
     def _choose_state(self, node: _Node, pinger: Pinger, now: float) -> _State:
-        """Return the next state of a node that is lost or away."""
+        """Return the next state of a node whose speaker does not run."""
         if not node.may_keep_vips or not pinger.targets:
             return _State.FAILED
         if not pinger.is_conclusive:
@@ -529,17 +552,22 @@ class AwayNodes:
 
     def _check_whether_down(self, node: _Node, pinger: Pinger, now: float) -> None:
         """Note a node that has been silent for longer than a hiccup, and end the pings that are needless."""
-        has_timed_out = (
-            pinger.unanswered_pings >= MAX_LOST_PINGS and now >= pinger.heard_at + self._wait.seconds
-        )
+        deadline = node.clock.find_deadline(pinger.heard_at)
+        has_timed_out = pinger.unanswered_pings >= MAX_LOST_PINGS and now >= deadline
         replies = pinger.is_conclusive and pinger.unanswered_pings <= 0
         if has_timed_out and _expects_replies(node, pinger):
-            self.down |= {node.name}
-        elif replies and node.name in self.down:
-            self.down -= {node.name}
+            self._down_until[node.name] = inf
+        elif replies:
+            self._end_down(node, now)
         # A node that gossip has removed may have left the cluster, and reply for ever.
-        if node.state is not _State.AWAY and (has_timed_out or (replies and node.peer is None)):
+        has_gone = replies and node.peer is None and node.name not in self._hiccups
+        if node.state is not _State.AWAY and (has_timed_out or has_gone):
             self._end_pings(node)
+
+    def _end_down(self, node: _Node, now: float) -> None:
+        """Note that a node replies.  One that flaps stays down, or its pods would flap, too."""
+        if self._down_until.get(node.name) == inf:
+            self._down_until[node.name] = now + self._wait.seconds if node.clock.is_shared else now
 
     def _find_hung(self, now: float) -> frozenset[str]:
         away = (self._nodes[name] for name in self._names[_State.AWAY])
@@ -555,8 +583,6 @@ class AwayNodes:
         self._names[node.state].discard(node.name)
         self._names[state].add(node.name)
         node.state = state
-        if state in (_State.RUNNING, _State.SUSPECTED) and node.name in self.down:
-            self.down -= {node.name}
         if state is _State.RUNNING:
             self._end_pings(node)
         self._drop_if_unused(node)
@@ -569,7 +595,7 @@ class AwayNodes:
     def _find_or_add(self, name: str) -> _Node:
         """Return a node.  Add it if it is new."""
         if name not in self._nodes:
-            self._nodes[name] = _Node(name)
+            self._nodes[name] = _Node(name, HiccupClock(self._wait.seconds))
         return self._nodes[name]
 
     def _drop_if_unused(self, node: _Node) -> None:
@@ -578,7 +604,7 @@ class AwayNodes:
         if node.state is _State.UNKNOWN and not is_known:
             del self._nodes[node.name]
             self._names[_State.UNKNOWN].discard(node.name)
-            self.down -= {node.name}
+            self._down_until.pop(node.name, None)
 
 
 def _expects_replies(node: _Node, pinger: Pinger) -> bool:

@@ -15,8 +15,7 @@ its speaker is down: pings to its kernel show that, and a *stand-in* does proxy 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from collections.abc import Set as AbstractSet
+from collections.abc import Callable
 
 from memberlist import Node
 from memberlist.failover_time import DEFAULT_FAILOVER_TIME, MAX_FAILOVER_TIME, MIN_FAILOVER_TIME, HostTiming
@@ -34,8 +33,6 @@ class FailoverTimes:
         self.in_use = max(setting, DEFAULT_FAILOVER_TIME)
         """The setting, or the default while a shorter setting is not safe."""
         self._has_vips = has_vips
-        self.peers_without_path: AbstractSet[str] = frozenset()
-        """The nodes to which connection persistence cannot forward packets, as behind a source filter."""
 
     @property
     def setting_for_gossip(self) -> int:
@@ -61,16 +58,6 @@ class FailoverTimes:
         if seconds < DEFAULT_FAILOVER_TIME and not self._has_vips(member.name):
             return None
         return None if seconds == DEFAULT_FAILOVER_TIME else seconds
-
-    def select_awaited(self, me: str, peers: AbstractSet[str], view: PeerView) -> Iterator[str]:
-        """Yield the peers whose takeover would reset connections, unless a user has set its time."""
-        if self.setting != DEFAULT_FAILOVER_TIME:
-            return
-        if me in view.with_persistence:
-            peers = (peers - view.with_persistence) | (peers & self.peers_without_path)
-        for name in sorted(peers - {me}):
-            if name not in view.members or _read_setting(view.members[name]) == DEFAULT_FAILOVER_TIME:
-                yield name
 
     def derive_ping_times(self) -> PingTimes:
         """Return the timing of the pings to a node whose speaker is silent.

@@ -2,74 +2,88 @@
 
 Nodes hiccup far more often than they die.  So during the first `--hiccup-time` of a node's silence, Crier
 does only what it can undo.  A takeover normally is such a step, because connection persistence brings all
-flows back to a node that returns.  The takeover waits in three cases:
+flows back to a node that returns.
 
-1. It would reset connections, because persistence does not work between this node and the silent one.  A
-   user who has changed `--failover-time` has chosen how long to wait instead.
-2. This speaker has just lost the majority, so the fault is probably on its own side.
-3. The node has VIPs, and had two hiccups lately.  Each may have moved a VIP there and back, and an EVPN
-   fabric freezes an address at its fifth move in 180 s (RFC 7432 section 15.1).
+`TakeoverWait.select_awaited` names the exceptions.  Its result applies to a silent peer, to this node's own
+link and to BGP failover, and `crier status` shows it.  A `HiccupClock` says when the wait ends.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Set as AbstractSet
+from math import inf
 from typing import Final
 
-from speaker.ipc.connectivity import Connectivity, Side
+from msgspec import Struct
 
 RECOVERY_TIME: Final = 0.2
 """Seconds that a node gets after the longest hiccup, for its queued frames and for ARP."""
 LAST_TEST_TIME: Final = 0.25
 """Seconds for which the node must then still be silent."""
-MAX_FALSE_ALARMS: Final = 2
-FALSE_ALARM_LIFETIME: Final = 180.0
-
-
-def _for_no_node(_: str) -> bool:
-    return False
+MIN_WAIT: Final = 0.1
+"""Seconds that a node gets even if it has used its hiccup time up."""
+REFILL_RATE: Final = 0.5
+"""Seconds of its hiccup time that a node earns back in each second without a silence.  So the hiccup time
+runs out for a node that is silent for more than a third of the time.
+"""
 
 
 class TakeoverWait:
     """Knows how long a silence may be a hiccup, and for which nodes a takeover must wait that long."""
 
-    def __init__(
-        self,
-        hiccup_time: float = 0.0,
-        *,
-        would_reset: Callable[[str], bool] = _for_no_node,
-        has_vips: Callable[[str], bool] = _for_no_node,
-    ) -> None:
-        """Take `--hiccup-time` in seconds.  `would_reset` says whether the first case applies to a node."""
-        self.is_enabled = hiccup_time > 0
+    def __init__(self, me: str, hiccup_time: float = 0.0) -> None:
+        """Take `--hiccup-time` in seconds."""
+        self._me, self.is_enabled = me, hiccup_time > 0
         self.seconds = hiccup_time + min(hiccup_time, RECOVERY_TIME) + LAST_TEST_TIME
         """The silence after which a node is down."""
-        self._would_reset, self._has_vips = would_reset, has_vips
-        self._takeovers: dict[str, float] = {}
-        """For each node that was given up without a wait, the time."""
-        self._false_alarms: dict[str, list[float]] = {}
-        """The times of the last such takeovers after which each node was back soon."""
+        self.with_persistence: AbstractSet[str] = frozenset()
+        self.peers_without_path: AbstractSet[str] = frozenset()
+        """The nodes to which connection persistence cannot forward packets, as behind a source filter."""
 
-    def handle_silence(self, node: str, side: Connectivity, now: float) -> bool:
-        """Return whether to wait for a node.  `side` counts the nodes that worked until a moment ago."""
-        # Of two nodes, neither can tell whose fault it is.
-        has_lost_majority = side.known > 2 and side.side is not Side.MAJORITY
-        if has_lost_majority or self._would_reset(node):
-            return True
-        if len(self._list_false_alarms(node, now)) >= MAX_FALSE_ALARMS and self._has_vips(node):
-            return True
-        # This counts for any node, because a faster peer may have taken its VIPs a moment ago.
-        self._takeovers[node] = now
-        return False
+    def select_awaited(self, peers: AbstractSet[str], *, seems_cut_off: bool = False) -> AbstractSet[str]:
+        """Return the peers for which a takeover between them and this node waits.
 
-    def handle_return(self, node: str, now: float) -> None:
-        taken_at = self._takeovers.pop(node, None)
-        if taken_at is not None and now < taken_at + self.seconds:
-            self._false_alarms[node] = [*self._list_false_alarms(node, now), now]
+        It waits if it would reset connections, or if this speaker `seems_cut_off` from the majority.
+        """
+        if not self.is_enabled:
+            return frozenset()
+        if seems_cut_off or self._me not in self.with_persistence:
+            return peers - {self._me}
+        return (peers - self.with_persistence) | (peers & self.peers_without_path)
 
-    def forget(self, node: str) -> None:
-        self._takeovers.pop(node, None)
-        self._false_alarms.pop(node, None)
 
-    def _list_false_alarms(self, node: str, now: float) -> list[float]:
-        return [at for at in self._false_alarms.get(node, ()) if now < at + FALSE_ALARM_LIFETIME]
+class HiccupClock(Struct):
+    """Lets the silences of one node or link share one hiccup time if they come in quick succession."""
+
+    seconds: float
+    """The time that a single silence gets."""
+    is_running: bool = False
+    is_shared: bool = False
+    """True if earlier silences have shortened the time of the latest one."""
+    _counted_since: float = inf
+    _used: float = 0.0
+    """The seconds that were used up at `_stopped_at`."""
+    _stopped_at: float = -inf
+
+    def find_deadline(self, since: float) -> float:
+        """Return when a silence that has begun at `since` stops being a hiccup."""
+        since = max(since, self._stopped_at)
+        return since + self.seconds - self._find_used(since)
+
+    def start(self, since: float) -> None:
+        self._counted_since = max(since, self._stopped_at)
+        self.is_running, self.is_shared = True, self._find_used(self._counted_since) > 0
+
+    def stop(self, now: float) -> None:
+        """End the present silence, if there is one."""
+        if self._counted_since < now:
+            used = self._find_used(self._counted_since) + now - self._counted_since
+            self._used, self._stopped_at = min(used, self.seconds - MIN_WAIT), now
+        self.is_running, self._counted_since = False, inf
+
+    def excuse(self) -> None:
+        """Count neither the present silence nor the earlier ones, because the observer is at fault."""
+        self._used, self._counted_since, self.is_shared = 0.0, inf, False
+
+    def _find_used(self, at: float) -> float:
+        return max(0.0, self._used - REFILL_RATE * (at - self._stopped_at))

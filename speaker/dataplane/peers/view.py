@@ -12,12 +12,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import product
 from typing import Final, NamedTuple, TypeVar
 
 from crier.net.packets import ip_to_bytes
+from crier.ops.hold_down import FlappingNodes
 from memberlist import Node, State
+from speaker.dataplane.l2.carrier import SETTLE_TIME
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.peers import metadata as member_metadata
@@ -75,6 +77,8 @@ class PeerView(Availability):
     """The nodes in the first seconds of a silence.  If the takeover waits, they still count as working."""
     down: AbstractSet[str] = frozenset()
     """The nodes whose kernel has been silent for longer."""
+    own_link_hiccups: AbstractSet[int] = frozenset()
+    """The network IDs in which this node has just lost its interface, which its peers do not know yet."""
 
     def list_shutting_down(self) -> tuple[str, ...]:
         """Return the nodes that have announced their shutdown.
@@ -113,6 +117,10 @@ class Peers:
         self.is_disabled = False
         """True if this speaker must respond for no VIP, because its node has lost its gossip address."""
         self.interfaces = LinkState()
+        self.own_link_hiccups: frozenset[int] = frozenset()
+        self.flapping = FlappingNodes()
+        self._settled_at: dict[str, float] = {}
+        """For each peer that has just returned or lost an interface, when a further loss is a new failure."""
         self.own_addresses: AbstractSet[bytes] = frozenset()
         self._replying_macs: Mapping[str, Mapping[str, bytes]] = {}
         """Like `view.away_macs`, but only with the interfaces on which each node has really replied."""
@@ -212,8 +220,29 @@ class Peers:
         if self._balances and self._update_outdated_shares():
             # Update again, so that the newly found nodes lose their VIPs, as leaving nodes do.
             self.away_nodes.update((), self.leaving | self._with_outdated_shares, now)
-        self.is_outdated, self.view = False, self._make_view()
+        before, self.is_outdated, self.view = self.view, False, self._make_view()
+        self._count_failures(before, now)
+        if self.flapping.names != self.view.flapping:
+            self.view = replace(self.view, flapping=self.flapping.names)
         return self.view
+
+    def _count_failures(self, before: PeerView, now: float) -> None:
+        """Count the peers that have failed without an announcement, or have lost an interface."""
+        view = self.view
+        if view.connectivity.seems_cut_off:
+            self.flapping = FlappingNodes()
+            return
+        worked, working = before.working_nodes, view.working_nodes
+        lost = (self._members[name] for name in worked - working if name in self._members)
+        failed = {member.name for member in lost if not Peer.of(member).has_announced_stop}
+        # One pulled cable can cause several messages, the last of them after the node's return.
+        self._settled_at = {name: at for name, at in self._settled_at.items() if now < at}
+        self._settled_at |= dict.fromkeys(working - worked, now + SETTLE_TIME)
+        for name, networks in view.unable.items() - before.unable.items():
+            if name not in self._settled_at and not networks <= before.unable.get(name, frozenset()):
+                failed.add(name)
+                self._settled_at[name] = now + SETTLE_TIME
+        self.flapping.update(failed - {self._me}, working, now)
 
     def _read(self, name: str) -> Node | None:
         """Store a member as gossip knows it.  Return it if it has changed."""
@@ -303,6 +332,8 @@ class Peers:
         running, self._replying_macs = self.away_nodes.running_speakers, self.away_nodes.macs_by_away_node
         away = {name: {**self._assume_macs(name), **macs} for name, macs in self._replying_macs.items()}
         unable = dict(self._failed_networks)
+        if self.own_link_hiccups:  # `^` also suits a list that `ALL_BUT` inverts
+            unable[self._me] = unable.get(self._me, frozenset()) ^ self.own_link_hiccups
         connectivity = Connectivity.count(self._abilities.keys() | {self._me}, running.union(away))
         if connectivity.reached < self.quorum or self.is_disabled:
             # The majority takes this node's VIPs over.  If this speaker kept responding, that would be a
@@ -329,7 +360,9 @@ class Peers:
             connectivity=connectivity,
             is_alone=self.away_nodes.is_alone,
             in_hiccup=frozenset(self.away_nodes.in_hiccup),
-            down=self.away_nodes.down,
+            down=frozenset(self.away_nodes.down),
+            own_link_hiccups=self.own_link_hiccups,
+            flapping=self.flapping.names,
             hung=self.away_nodes.hung,
         )
 

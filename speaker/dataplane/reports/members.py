@@ -51,7 +51,8 @@ class MemberReport:
             statuses[name] = MemberStatus(name, address="", port=0, state="dead", reachable=False)
         # The cached statuses describe a reachable member whose kube-proxy works.  Correct all others.
         # `reachable` is None if gossip is disabled; `is_reachable` is True for all then.
-        healthy = (peers.reachable or frozenset()) - peers.without_kube_proxy - peers.in_hiccup
+        unusual = {*peers.without_kube_proxy, *peers.in_hiccup, *peers.down, *peers.flapping}
+        healthy = (peers.reachable or frozenset()) - unusual
         for name in statuses.keys() - healthy:
             statuses[name] = msgspec.structs.replace(
                 statuses[name],
@@ -60,6 +61,7 @@ class MemberReport:
                 in_hiccup=name in peers.in_hiccup,
                 down=name in peers.down,
                 hung=name in peers.hung,
+                flapping=name in peers.flapping,
                 lacks_kube_proxy=name in peers.without_kube_proxy,
                 kube_proxy_failed=name in peers.kube_proxy_failed,  # the lack is no short interruption
             )

@@ -11,8 +11,9 @@ they *query* a VIP with an ARP request.  For example, node-2 reports that it get
    the peers' requests may never have arrived.
 4. More than half of the speakers still serve the LAN afterwards.
 
-A node without VIPs gets no queries, so nothing would show that the fault is gone.  So the decision holds
-until the speaker ends or calls `forget`.  The node still responds for a VIP until another node does.
+A node without VIPs gets no queries, so only a new try can show that the fault is gone.  So the decision ends
+when no peer has reported missing replies for `SUSPICION_TIMEOUT`, and after a relapse only after a hold-down.
+The node still responds for a VIP until another node does.
 
 A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.
 """
@@ -24,6 +25,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from crier.ops.hold_down import HoldDown
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.peers.metadata import MAX_FAULTY_NETWORKS
@@ -37,7 +39,7 @@ SUSPICION_TIMEOUT: Final = 15.0
 """Seconds from the first report in which the evidence must be complete."""
 ADVICE: Final = (
     "other speakers get no answers from this node, so others get its VIPs.  Let it answer for addresses that"
-    " are not its own (Wi-Fi: ip link set wlan0 promisc on), and restart this speaker"
+    " are not its own (Wi-Fi: ip link set wlan0 promisc on)"
 )
 
 
@@ -57,8 +59,12 @@ class LostRepliesTest:
     def __init__(self, ownership: Ownership, monitor: VipMonitor) -> None:
         self._ownership, self._monitor = ownership, monitor
         self._suspicions: dict[int, _Suspicion] = {}
-        self.network_ids: tuple[int, ...] = ()
+        self._hold_downs: dict[int, HoldDown] = {}
+
+    @property
+    def network_ids(self) -> tuple[int, ...]:
         """The networks on which this node's replies get lost.  Its gossip metadata publishes them."""
+        return tuple(network_id for network_id, each in self._hold_downs.items() if each.is_down)
 
     def handle_missing_reply_report(
         self, address: str, reporter: str, speakers: AbstractSet[str], now: float
@@ -75,7 +81,10 @@ class LostRepliesTest:
         ]
         network_id = vip.entry.network_id
         # Only a node that may own the VIP counts as a reporter, because it should be on the VIP's LAN.
-        if reporter not in other_candidates or network_id in self.network_ids:
+        if reporter not in other_candidates:
+            return []
+        if network_id in self.network_ids:
+            self._hold_downs[network_id].record_failure(now)
             return []
         suspicion = self._suspicions.get(network_id)
         if suspicion is not None and now < suspicion.since + SUSPICION_TIMEOUT:
@@ -98,11 +107,13 @@ class LostRepliesTest:
     def decide(
         self, speakers: AbstractSet[str], given_up_by_node: AbstractSet[tuple[str, int]], now: float
     ) -> str:
-        """Add a network to `network_ids` if the evidence is complete.  Return the VIP that has shown the
-        fault, or "" if there is no new one.
+        """Update `network_ids`.  Return the VIP that has shown a new fault, or "" if there is none.
 
         `given_up_by_node`: each node and network ID for which the node has given up its VIPs.
         """
+        for hold_down in self._hold_downs.values():
+            if now >= hold_down.failed_at + SUSPICION_TIMEOUT:
+                hold_down.record_success(now)
         for network_id, suspicion in tuple(self._suspicions.items()):
             metadata_has_room = len(self.network_ids) < MAX_FAULTY_NETWORKS
             majority_remains = may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
@@ -110,13 +121,9 @@ class LostRepliesTest:
                 del self._suspicions[network_id]
             elif metadata_has_room and majority_remains and self._is_proven(suspicion):
                 del self._suspicions[network_id]
-                self.network_ids += (network_id,)
+                self._hold_downs.setdefault(network_id, HoldDown()).record_failure(now)
                 return suspicion.address
         return ""
-
-    def forget(self, network_id: int) -> None:
-        """Undo the decision about a network from which this node was cut off, and which it reaches again."""
-        self.network_ids = tuple(each for each in self.network_ids if each != network_id)
 
     def _is_proven(self, suspicion: _Suspicion) -> bool:
         """Return whether conditions 1 to 3 hold."""

@@ -76,14 +76,15 @@ class OwnNodeTests:
         # The `faulty_networks` of all nodes, as pairs of a node and a network ID.  If too many nodes have
         # given up their VIPs already, the tests let this node keep its own.
         given_up = self._ownership.peers.unheard
+        unheard_before = set(self._lost_replies_test.network_ids)
         if vip_with_lost_replies := self._lost_replies_test.decide(self._running_speakers, given_up, now):
             effects.append(ReportEvent("unheard", vip_with_lost_replies, lost_replies.ADVICE))
+        if not unheard_before.issubset(self._lost_replies_test.network_ids):
+            effects.append(ReportEvent("connected", "", "its replies got lost, and it now tries again"))
         for change in self._cut_off_test.decide(self._running_speakers, given_up, now):
             if change.is_cut_off:
                 effects.append(ReportEvent("cut_off", change.address, cut_off.ADVICE))
             else:
-                # Its replies got lost only because it was cut off.
-                self._lost_replies_test.forget(change.network_id)
                 effects.append(ReportEvent("connected", change.address, "this node is no longer cut off"))
         return effects
 

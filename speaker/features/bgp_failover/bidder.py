@@ -16,9 +16,8 @@ changes; third, the traffic is spread evenly.  Each speaker publishes a `MedBid`
 5. Otherwise the BGPPeer gets the MED 0 while it may have stale routes, and then none.  Some routers rank a
    missing MED first and others last, but 0 loses nowhere.
 6. A node that keeps failing is *held down*: it stays one above the common MED, so its next failure changes
-   nothing.  But it never stays behind a dead node.
-7. A silent node has failed only after its hiccup if an outbid would reset connections, or if this speaker's
-   own link may be flapping.  Two nodes need the latter, because neither can hold the other down.
+   nothing, and route flap damping (RFC 2439) spares the healthy nodes.  It never stays behind a dead node.
+7. A silent node has failed only after its hiccup if an outbid would reset connections.
 """
 
 from __future__ import annotations
@@ -27,9 +26,9 @@ import math
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from speaker.features.bgp_failover.flaps import Flaps
+from crier.ops.hold_down import FlappingNodes
 from speaker.features.bgp_failover.participants import NO_PEERS, PeerNames, Speaker, State, hash_names
-from speaker.ipc.connectivity import LARGE
+from speaker.ipc.connectivity import LARGE, Connectivity, Side
 from speaker.ipc.messages import MAX_FLAPPING_NODES, MedBid
 
 HIGHEST_MED: Final = 1_000_000_000
@@ -95,7 +94,7 @@ class Bidder:
         """The running speakers that have sessions with the BGPPeers."""
         self._lost: dict[str, _Lost] = {}
         self._had_half = False
-        self._flaps = Flaps()
+        self._flaps = FlappingNodes()
         self._peer_sets: dict[int, PeerNames] = {}
         """The recent sets of BGPPeers, by their hashes in the bids."""
         self._recent_peers = NO_PEERS
@@ -122,12 +121,11 @@ class Bidder:
         edit of a BGPPeer selects its node.  `would_reset`: an outbid would reset connections.
         """
         peers_hash = self._remember(peers)
-        # A node that is held down bids nothing, and must not stay behind a dead one.
-        if would_reset or (self._flaps.is_often_isolated and not self._is_named_as_flapping()):
+        if would_reset:
             speakers = self._ignore_hiccups(speakers)
         self._follow(speakers, stale_time, now)
         if not peers:
-            self._flaps = Flaps()
+            self._flaps = FlappingNodes()
         is_flapping = self._is_named_as_flapping()
         self._lower(now, may_bid=has_sessions and not is_flapping)
         self._trust_senders_about_unknown_speakers()
@@ -145,7 +143,7 @@ class Bidder:
             is_held_down=med > self._lowest,
             flapping=self._name_flapping_nodes(),
         )
-        self.next_deadline = min((self._flaps.next_deadline(), *(each.until for each in self._lost.values())))
+        self.next_deadline = min((self._flaps.due_at, *(each.until for each in self._lost.values())))
 
     # ------------------------------------------------------------------------------- what routers may hold
 
@@ -174,7 +172,11 @@ class Bidder:
                 lost[name] = entry
         self._speakers, self._lost = speakers, lost
         self._running = {name: each.bid or MedBid() for name, each in running.items() if each.has_sessions}
-        self._flaps.update(speakers, newly_failed, now)
+        reached = sum(each.is_working and not each.in_hiccup for each in speakers.values())
+        if Connectivity(reached + 1, len(speakers) + 1).side is Side.MAJORITY:
+            self._flaps.update(newly_failed, running, now)
+        else:
+            self._flaps = FlappingNodes()  # the fault may be this node's own
 
     def _describe_lost(self, seen: Speaker, before: Speaker | None, until: float, now: float) -> _Lost:
         """Return what routers have from a speaker that has just been lost, or was never seen running."""
@@ -269,7 +271,11 @@ class Bidder:
 
     def _name_flapping_nodes(self) -> tuple[int, ...]:
         """Return the hashes of the nodes to hold down.  At least half of the nodes keep their traffic."""
-        names = [name for name in self._flaps.flapping_nodes if name in self._running or name in self._lost]
+        names = [
+            name
+            for name in sorted(self._flaps.names & self._speakers.keys())
+            if name in self._running or name in self._lost
+        ]
         count = len(self._running.keys() | names) + 1
         return tuple(hash_names([name]) for name in names[: min(count // 2, MAX_FLAPPING_NODES)])
 
@@ -285,13 +291,12 @@ class Bidder:
     def _find_held_down_med(self) -> int:
         """Return the MED of a node that keeps failing (rule 6)."""
         meds = [self._lowest + 1]
-        is_alone = not self._running and not any(each.in_hiccup for each in self._speakers.values())
         for each in self._lost.values():
             if not each.med or each.state is State.AWAY:
                 continue
             # As the last living node, it goes below the common MED.  It does not publish that, because its
             # own link has probably failed again, and the healthy nodes would have to follow afterwards.
-            is_last = is_alone and each.is_outbid
+            is_last = not self._running and each.is_outbid
             meds.append(_outbid(each.med) if is_last else max(_outbid(each.med), self._lowest))
         return min(meds)
 

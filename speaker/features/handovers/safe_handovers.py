@@ -275,6 +275,8 @@ class SafeHandovers:
     ) -> Iterator[Handover]:
         """Yield the handovers to those of the nodes that could take a group now."""
         for node in nodes:
+            if node in availability.flapping and not group.move.reason.is_urgent:
+                continue
             if all(can_take_over(self.plan, each, node, availability) for each in group.announced):
                 yield Handover(group.services, group.addresses, node)
 

@@ -37,9 +37,9 @@ def update_report(
 ) -> dict[str, float]:
     """Return the nodes to report, each with the Unix time at which it was first found to be down.
 
-    A node stays in the report until its speaker is back, although gossip forgets dead members earlier.
+    A node stays in the report until it works again, although gossip forgets dead members earlier.
     `existing`: names of the nodes in Kubernetes.  `chosen`: the result of `choose_nodes_to_report`.
     """
     down = {each.name: unix_time for each in members if each.down and (chosen is None or each.name in chosen)}
-    running = {each.name for each in members if each.reachable}
-    return {name: at for name, at in {**down, **report}.items() if name in existing and name not in running}
+    working = {each.name for each in members if (each.reachable or each.away) and not each.down}
+    return {name: at for name, at in {**down, **report}.items() if name in existing and name not in working}

@@ -484,6 +484,7 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
             "in_hiccup": False,
             "down": False,
             "hung": False,
+            "flapping": False,
             "living": False,
             "yields": False,
             "metallb_election": False,

@@ -23,7 +23,7 @@ class Cluster(SpeakerSimulation):
         self._candidates, self.takeovers = candidates, []
         self.outside: set[str] = set()
         """Nodes that take part in gossip, but are on another LAN."""
-        options = {"stand_in_time": 300.0, "hiccup_time": 2.0, "equal": True} | options
+        options = {"stand_in_time": 300.0, "equal": True} | options
         super().__init__(seed=seed, size=size, vips=vips, **options)
         self.run(10.0)
         for speaker in self.speakers.values():  # as if a minute had passed

@@ -18,8 +18,8 @@ import itertools
 
 import pytest
 
-from speaker.dataplane.l2.gratuitous import Series
-from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL
+from speaker.dataplane.l2.gratuitous import DEFEND_INTERVAL, Series
+from speaker.dataplane.ownership.conflicts import DEFEND_DELAY
 from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.effects import RepeatGratuitous, SendRecord
 from speaker.dataplane.peers.metadata import ABILITIES
@@ -44,7 +44,7 @@ from tests.speaker.ownership_helpers import (
 @pytest.mark.variants
 def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Sender) -> None:
     """RFC 5227 section 2.4, rule c: DEFEND_INTERVAL is 10 seconds."""
-    ownership = joined_speaker("a")  # without candidates, a is the only one
+    ownership = joined_speaker("a", others=["b"])  # without candidates, a is the only one
     defences = []
     for step in range(36_000):  # a conflicting announcement every 0.1 s for an hour
         now = 100.0 + step / 10
@@ -79,7 +79,7 @@ def test_another_host_is_reported_and_the_policy_decides_about_the_defence(polic
 @pytest.mark.parametrize("policy", list(ConflictPolicy))
 @pytest.mark.parametrize(("sender", "event"), [(SPEAKER_B, "contradicted"), (UNKNOWN_SENDER, "conflict")])
 def test_the_vip_is_always_defended_against_a_sender_that_may_be_a_speaker(policy, sender, event):
-    ownership = joined_speaker("a", policy=policy)
+    ownership = joined_speaker("a", others=["b"], policy=policy)
     ownership.handle_frame(VIP, sender, 10.0)
     effects = ownership.tick(10.0 + DEFEND_DELAY)
     assert (actions(effects), events(effects)) == ([RepeatGratuitous(VIP, Series.ONCE)], [(event, MAC)])

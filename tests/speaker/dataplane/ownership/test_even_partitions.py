@@ -21,7 +21,7 @@ def test_the_owners_from_before_keep_their_vips(size: int, seconds: float) -> No
     before = {vip.address: simulation.owners(vip.address) for vip in simulation.state.vips}
     names = sorted(simulation.speakers)
     simulation.partition(names[: size // 2], names[size // 2 :])
-    simulation.run(seconds)
+    simulation.run(seconds + (2.45 if size > 2 else 0))  # without a majority, a takeover waits
     assert all(len(simulation.owners(address)) == 2 for address in before)
     simulation.heal()
     simulation.run(10.0)
@@ -35,7 +35,7 @@ def test_nodes_that_all_lose_each_other_but_not_their_clients_keep_their_vips(si
     simulation.run(4.0)
     before = {vip.address: simulation.owners(vip.address) for vip in simulation.state.vips}
     simulation.partition(*([name] for name in simulation.speakers))
-    simulation.run(2.0)
+    simulation.run(4.0)
     simulation.heal()
     simulation.run(5.0)
     assert {address: simulation.owners(address) for address in before} == before

@@ -90,7 +90,7 @@ def test_if_one_node_after_another_loses_power_no_return_moves_a_vip(seed: int) 
 
 
 @seeds
-@pytest.mark.parametrize("seconds", [0.5, 4.0, 40.0])
+@pytest.mark.parametrize("seconds", [3.0, 0.5, 6.0, 40.0])
 @pytest.mark.variants
 def test_after_a_partition_the_nodes_of_the_majority_keep_their_vips(seed: int, seconds: float) -> None:
     lan = start_cluster(seed, 5)
@@ -104,7 +104,7 @@ def test_after_a_partition_the_nodes_of_the_majority_keep_their_vips(seed: int, 
 
 @seeds
 @pytest.mark.parametrize("size", [2, 3, 5])
-@pytest.mark.parametrize("seconds", [0.4, 1.0, 15.0])
+@pytest.mark.parametrize("seconds", [3.0, 0.4, 1.0, 15.0])
 @pytest.mark.variants
 def test_after_a_silence_of_the_switch_each_vip_is_where_it_was(seed: int, size: int, seconds: float) -> None:
     lan = start_cluster(seed, size)
@@ -134,7 +134,7 @@ def test_one_owner_remains_beside_a_speaker_whose_takeovers_are_all_final(seed: 
     lan = start_cluster(seed, 3)
     lan.speakers[older].ownership._election.provisional.add = lambda *_: None  # as in an older release
     lan.unplug(*lan.speakers)
-    lan.run(2.0)
+    lan.run(4.0)
     lan.heal()
     lan.run(4.0)
     assert all(len(lan.responders(vip)) == len(nodes) == 1 for vip, nodes in owners(lan).items())

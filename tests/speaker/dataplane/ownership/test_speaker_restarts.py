@@ -49,7 +49,8 @@ class Story:
 def play_faults(seed: int, size: int, *, power: bool, loss: float = 0.0, lateness: float = 0.0) -> Story:
     """Simulate four accidents of random kinds, each with a return of the speaker."""
     rng = random.Random(f"living nodes {seed} {size} {power} {loss} {lateness}")
-    lan = OnePodCluster(seed=seed, size=size, vips=3, stand_in_time=300.0, lateness=lateness)
+    cluster = SpeakerSimulation if power else OnePodCluster  # whose VIPs would wait out a hiccup
+    lan = cluster(seed=seed, size=size, vips=3, stand_in_time=300.0, lateness=lateness)
     lan.network.loss = loss
     lan.run(5.0)
     for record in (lan.outages, lan.moves, lan.overlaps):
@@ -169,7 +170,7 @@ def test_the_new_owner_responds_as_soon_as_gossip_has_lost_the_old_one(seed: int
     """Its pings, which tell a dead node from a dead speaker, are over by then.  With 10 nodes, that also
     holds if it is not one of the three peers that watch the old owner by gossip pings.
     """
-    lan = OnePodCluster(seed=seed, size=size, vips=3, stand_in_time=300.0)
+    lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
     lan.run(5.0)
     victim = lan.state.vips[0].candidates[0]
     lan.log.clear()

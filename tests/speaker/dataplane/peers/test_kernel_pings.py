@@ -16,11 +16,13 @@ from speaker.dataplane.l2.budget import FrameBudget
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Link, Subnet
 from speaker.dataplane.l2.subnets import Subnets
+from speaker.dataplane.link_hiccups import LinkHiccups
 from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.peers import metadata
 from speaker.dataplane.peers.kernel_pings import KernelPings
 from speaker.dataplane.peers.neighbor_refresh import INTERVAL, NeighborRefresh
 from speaker.dataplane.peers.pinger import Target
+from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.dataplane.peers.view import Peers
 from tests.speaker.lan import lan
 from tests.tools.waiting import wait_until
@@ -30,7 +32,7 @@ PORT = 7946
 
 def describe_node(name, addresses):
     """Return a node's state and member.  Gossip has the first address; eth0.7 has the MAC address of eth0."""
-    own, source = OwnState(), ip_to_bytes(f"fe80::{name}")
+    own, source = OwnState(LinkHiccups(TakeoverWait(name), set)), ip_to_bytes(f"fe80::{name}")
     own.addresses = {address: link for link, address in addresses.items() if address}
     own.gossip_address = next(iter(own.addresses))
     links = [Link(0, link, f"{name}-{link[:4]}".encode(), True, True, True, source) for link in addresses]

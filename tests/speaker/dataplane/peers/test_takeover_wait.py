@@ -9,9 +9,7 @@ from __future__ import annotations
 import pytest
 
 from speaker.dataplane.effects import Snapshot
-from speaker.dataplane.peers.takeover_wait import FALSE_ALARM_LIFETIME, TakeoverWait
 from speaker.ipc.availability import Serving
-from speaker.ipc.connectivity import Connectivity
 from speaker.ipc.messages import ConnectionRules
 from tests.speaker.dataplane.one_owner import VIP, Cluster
 from tests.tools.extended import extended
@@ -83,12 +81,31 @@ def test_a_takeover_that_resets_connections_waits_out_a_hiccup(seed, prepare):
     assert fails_over_within(lan, 2.8)
 
 
-@pytest.mark.parametrize(("setting", "seconds"), [({"hiccup_time": 0.0}, 0.2), ({"failover_time": 0.5}, 0.6)])
-def test_a_user_can_choose_a_shorter_time(setting, seconds):
-    lan = Cluster(**setting)
+def test_a_hiccup_time_of_zero_turns_the_wait_off():
+    lan = Cluster(hiccup_time=0.0)
     turn_persistence_off(lan)
     assert lan.speakers["n1"].core.own.failover_time.awaited_nodes == ()
-    assert fails_over_within(lan, seconds)
+    assert fails_over_within(lan, 0.2)
+
+
+@pytest.mark.parametrize("failover_time", [0.01, 0.5])
+def test_another_failover_time_does_not(failover_time):
+    lan = Cluster(failover_time=failover_time, without_persistence=["n0"])
+    assert lan.speakers["n1"].core.own.failover_time.awaited_nodes == ("n0",)
+    lan.hiccup("n0", 2.0)
+    assert lan.takeovers == []
+    assert fails_over_within(lan, 3.0)
+
+
+@pytest.mark.parametrize(("pause", "owner"), [(0.2, "n1"), (3.0, "n0")])
+def test_the_failures_of_an_interface_share_one_hiccup_time_if_they_come_soon(pause, owner):
+    lan = Cluster(without_persistence=["n0"])
+    for _ in range(3):
+        lan.set_fault("n0", Serving.INTERFACE_DOWN)
+        lan.run(2.5)
+        lan.set_fault("n0", Serving.YES)
+        lan.run(pause)
+    assert lan.owners(VIP) == {owner}
 
 
 @pytest.mark.parametrize(
@@ -162,37 +179,6 @@ def test_a_lone_speaker_stands_in_at_once_and_for_the_full_time():
     for seconds in (0.3, 6.0):
         lan.run(seconds)
         assert (lan.owners(VIP), lan.responders(VIP), view(lan).hung) == ({"n0"}, ["n1"], set())
-
-
-# ------------------------------------------------------------------------------------------- repeated hiccups
-
-
-@pytest.mark.parametrize("size", [2, 3])
-def test_the_hiccups_of_a_preferred_node_move_its_vip_only_twice(size):
-    lan = Cluster(size, equal=False)
-    for _ in range(4):
-        lan.hiccup("n0")
-    assert (lan.takeovers.count("n1"), lan.owners(VIP)) == (2, {"n0"})
-
-
-@pytest.mark.parametrize(
-    ("silence", "later", "has_vips", "waits"),
-    [
-        (1, 20, True, True),
-        (3, 20, True, False),
-        (1, 20, False, False),
-        (1, FALSE_ALARM_LIFETIME + 2, True, False),
-    ],
-)
-def test_an_owner_gets_the_wait_after_two_recent_hiccups(silence, later, has_vips, waits):
-    owners = set()  # in the first hiccups, the new owner's record has come before the verdict
-    wait, majority = TakeoverWait(2.0, has_vips=owners.__contains__), Connectivity(2, 3)
-    for at in (0, 10):
-        assert not wait.handle_silence("n0", majority, at)
-        wait.handle_return("n0", at + silence)
-    owners.update(["n0", "n1"] if has_vips else [])
-    assert not wait.handle_silence("n1", majority, later)
-    assert wait.handle_silence("n0", majority, later) == waits
 
 
 # ---------------------------------------------------------------------------------------------- down and hung

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from crier.ops.hold_down import FIRST_HOLD
+from speaker.dataplane.self_check.lost_replies import SUSPICION_TIMEOUT
 from speaker.ipc.availability import Serving
 from tests.speaker.dataplane.one_owner import VIP, Cluster
 
 
-def make_cluster():
+def make_cluster(**options):
     """Return a cluster that checks its VIP each second, and in which a takeover waits out each hiccup."""
-    lan = Cluster(self_check_interval=1.0)
+    lan = Cluster(self_check_interval=1.0, **options)
     for name, speaker in lan.speakers.items():
         list(speaker.core.set_peers_without_path(frozenset(lan.speakers) - {name}))
     return lan
@@ -33,7 +35,7 @@ def flap(lan, name, seconds):
 
 @pytest.mark.parametrize("seconds", [0.8, 1.8])
 def test_an_owner_keeps_its_vip_through_repeated_hiccups(seconds):
-    lan = make_cluster()
+    lan = make_cluster(hiccup_time=10.0)  # enough for all of them together
     assert flap(lan, "n0", seconds) == set()
     assert (lan.takeovers, lan.owners(VIP)) == ([], {"n0"})
 
@@ -44,6 +46,24 @@ def test_the_hiccups_of_a_stand_in_do_not_cost_the_owner_its_vip():
     lan.run(3.0)
     assert flap(lan, "n1", 1.8) == set()
     assert lan.owners(VIP) == {"n0"}
+
+
+class PreferringCluster(Cluster):
+    def _make_vips(self, count, tiers):
+        return super()._make_vips(count, tiers=(1, 2))
+
+
+def test_a_node_whose_replies_got_lost_tries_again_and_ever_later():
+    lan = PreferringCluster(self_check_interval=1.0)
+    for hold in (0.0, FIRST_HOLD):
+        lan.set_fault("n0", Serving.UNHEARD)
+        lan.run(8.0)
+        assert lan.owners(VIP) == {"n1"}
+        lan.set_fault("n0", Serving.YES)
+        lan.run(hold + 5.0)
+        assert lan.owners(VIP) == {"n1"}
+        lan.run(SUSPICION_TIMEOUT)
+        assert lan.owners(VIP) == {"n0"}
 
 
 def test_lost_replies_are_still_found_after_a_hiccup():

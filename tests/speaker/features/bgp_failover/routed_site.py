@@ -233,7 +233,9 @@ class Site:
                 in_hiccup = (
                     self.now < (self._silent_since if other in self.speakers else died_at) + HICCUP_TIME
                 )
-                status = msgspec.structs.replace(known, state="dead", reachable=False, in_hiccup=in_hiccup)
+                # A data plane that has lost the majority waits out the hiccup.
+                waits = in_hiccup and known.reachable and name in self._silent and len(self.speakers) > 2
+                status = msgspec.structs.replace(known, state="dead", reachable=waits, in_hiccup=in_hiccup)
             if status != known:
                 yield partial(speaker.learn, other, status)
 

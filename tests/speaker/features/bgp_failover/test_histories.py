@@ -108,7 +108,6 @@ def flap(site: Site, names: str, times: int, seconds: float = 1.5) -> None:
         ("abc", "", "c", 15),
         ("abcde", "e", "c", 1.5),
         ("abcde", "", "de", 1.5),
-        pytest.param("ab", "", "b", 1.5, id="no majority can tell which node flaps"),
         pytest.param("abc", "", "abc", 1.5, id="the switch flaps"),
     ],
 )
@@ -181,9 +180,8 @@ def test_a_node_without_annotated_sessions_needs_no_persistence() -> None:
         assert site.via("left") == "ab"
 
 
-def test_of_two_nodes_endless_hiccups_change_the_med_only_twice() -> None:
+def test_of_two_nodes_a_dead_one_is_outbid_at_once_even_after_hiccups() -> None:
     with open_site(Layout("ab", "ab")) as site:
-        for _ in range(20):
-            site.hiccup("b")
-            site.wait(FIRST_HOLD / 2)
-        assert site.updates["left", "a"] == 2
+        flap(site, "b", 5)
+        site.power_off("b")
+        assert site.via("left") == "a"

@@ -53,6 +53,7 @@ class NodeA:
         self.handovers, self.now = SafeHandovers("a"), 1000.0
         self.view = ClusterView({}, {}, {name: node(name) for name in "abcd"}, CONFIGURATION)
         self.reachable, self.persistent_peers = "abcd", "bcd"
+        self.flapping = ""
 
     def change(self, **fields) -> None:
         self.view = replace(self.view, **fields)
@@ -73,7 +74,7 @@ class NodeA:
         self.change(nodes={**self.view.nodes, **{name: cordoned(name) for name in names}})
 
     def review(self) -> Review:
-        availability = Availability(frozenset(self.reachable))
+        availability = Availability(frozenset(self.reachable), flapping=frozenset(self.flapping))
         return self.handovers.review(self.view.services, availability, self.persistent_peers, self.now)
 
     def run_tests(self, failing: str = "", seconds: float = 1.0, others=Verdict.PASSED) -> Review:
@@ -112,11 +113,12 @@ def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
         lambda a: a.put_service(ready="bc"),
         lambda a: a.put_service(ready="b", is_pinned_by_user=True),
         lambda a: setattr(a, "reachable", "ac"),
+        lambda a: setattr(a, "flapping", "b"),
         lambda a: a.change(nodes={**a.view.nodes, "b": node("b", drain="*")}),
         lambda a: a.change(metallb_election=True),  # MetalLB's hash chooses the owner, so nothing can move
         lambda a: a.change(services={}),
     ],
-    ids=["pod here", "replicas", "pinned", "dead", "drained", "MetalLB", "deleted"],
+    ids=["pod here", "replicas", "pinned", "dead", "flapping", "drained", "MetalLB", "deleted"],
 )
 def test_no_handover_is_offered_that_must_not_or_would_not_happen(a: NodeA, obstacle) -> None:
     a.put_service(ready="b")
@@ -128,6 +130,7 @@ def test_a_cordon_spreads_the_vips_over_the_other_nodes_and_an_uncordon_ends_tha
     for number in range(1, 10):
         a.put_service(f"s{number}", f"10.20.30.{number}", ready="abcd")
     assert not a.handovers.services_to_move
+    a.flapping = "b"  # still better than a node that is about to go
     a.cordon()
     assert Counter(targets(a.run_tests().passed)) == {"b": 3, "c": 3, "d": 3}
     a.change(nodes={**a.view.nodes, "a": node("a")})

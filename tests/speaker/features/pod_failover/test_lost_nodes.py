@@ -19,11 +19,12 @@ def test_the_loss_of_a_speaker_alone_is_not_reported(state: dict[str, bool]) -> 
     assert update_report({}, [member(**state)], NODES, 1.0) == {}
 
 
-def test_a_node_that_is_down_keeps_its_first_time_until_its_speaker_is_back() -> None:
+def test_a_node_that_is_down_keeps_its_first_time_until_it_works_again() -> None:
     report = update_report({}, [member(down=True)], NODES, 1.0)
-    for members in ([member(down=True)], [member()], []):
+    for members in ([member(down=True)], [member()], [], [member(reachable=True, down=True)]):
         assert update_report(report, members, NODES, 2.0) == {"b": 1.0}
-    assert update_report(report, [member(reachable=True)], NODES, 3.0) == {}
+    for back in (member(reachable=True), member(away=True)):
+        assert update_report(report, [back], NODES, 3.0) == {}
 
 
 def test_a_deleted_node_is_not_reported() -> None:
