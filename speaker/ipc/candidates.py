@@ -31,6 +31,8 @@ def add_candidates(
     candidates, tiers = sort_candidates(order, group.tiers, placed_on, only_on=vip.only_on, not_on=vip.not_on)
     if not candidates:
         return None
+    # A placement lapses while its node is barred, as by a taint.  Afterwards it is new, so the VIP returns.
+    is_in_force = any(placed_on in tier for tier in group.tiers) and placed_on not in vip.not_on
     return Vip(
         address=vip.address,
         services=vip.services,
@@ -42,7 +44,7 @@ def add_candidates(
         subnets=group.subnets,
         untried=vip.untried,
         only_pod_node=vip.only_pod_node,
-        placed_on="" if placed_on == candidates[0] else placed_on,
+        placed_on=placed_on if is_in_force and placed_on != candidates[0] else "",
     )
 
 

@@ -104,7 +104,7 @@ class Vip(msgspec.Struct, frozen=True, gc=False):
     only_pod_node: str = ""
     """The node that has all ready pods of the Services, if any.  It keeps the VIP in a hiccup or a hang."""
     placed_on: str = ""
-    """The node that the controller has chosen, if that is not the first candidate."""
+    """The node that the controller has chosen, if its tier or its pods keep it from being the first."""
 
     @property
     def placement(self) -> str:
