@@ -250,14 +250,16 @@ class Standalone:
     def _machines(self) -> Iterator[Machine]:
         """Yield the other machines, each with the ranks from its gossip metadata."""
         assert self.dataplane.gossip is not None
+        view = self.dataplane.core.peers.view
         for node in self.dataplane.gossip.nodes():
             if node.name != self._node:
                 ranks = dict(member_metadata.decode_or_default(node.meta).ranks)
                 # The data plane still counts a silent machine while it waits for the end of a hiccup.
-                is_awaited = node.state is not State.LEFT and self.dataplane.core.peers.view.is_reachable(
-                    node.name
-                )
-                yield Machine(node.name, ranks, node.reachable or is_awaited)
+                is_awaited = node.state is not State.LEFT and view.is_reachable(node.name)
+                counts = node.reachable or is_awaited
+                # A flapping machine never loses its rank, so it would take the VIP back after each silence.
+                flaps = counts and node.name in view.down
+                yield Machine(node.name, {} if flaps else ranks, counts)
 
     def _remember_majority(self) -> None:
         try:

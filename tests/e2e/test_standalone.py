@@ -169,6 +169,22 @@ async def test_the_vip_moves_to_a_machine_that_works() -> None:
         assert await lab.until_held(after) == after
 
 
+@pytest.mark.alone
+async def test_a_flapping_machine_loses_the_vip_and_does_not_take_it_back_in_between() -> None:
+    async with machines() as lab:
+        for node in NODES:
+            lab.speakers.start(node, CHECK)
+            await lab.until_held("node-1")
+        await lab.until_candidates(3)
+        for _ in range(5):
+            lab.lan.cut("node-1", silent=True)
+            await trio.sleep(1.6)
+            lab.lan.heal("node-1")
+            await trio.sleep(0.4)
+        takeovers = [lab.log(node).count('"took_over"') for node in NODES]
+        assert (takeovers[0], sum(takeovers)) == (1, 2), lab.logs()
+
+
 async def test_ipv6_and_a_lost_carrier() -> None:
     async with machines() as lab:
         for node in NODES:
