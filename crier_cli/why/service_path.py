@@ -254,9 +254,10 @@ class ServicePath:
             first = candidates[0]
             can_serve = not election.why_cannot_serve(decision, first)
             if can_serve and election.owner(decision) != first:
-                yield step_finding(
-                    StepName.LAYER2, "ok", f"{first} returned after a failure; VIPs do not move back"
-                )
+                why = "returned after a failure; VIPs do not move back"
+                if first in election.speakers.flapping:
+                    why = "keeps failing; no VIP moves back until it has worked for a while"
+                yield step_finding(StepName.LAYER2, "ok", f"{first} {why}")
         # After an invalid change of a pool or advertisement, speakers keep announcing with the old version.
         elif not self._planned_peers and not may_use_last_valid_config(election, decision):
             cause = self._find_obstacle()

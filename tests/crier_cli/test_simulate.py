@@ -122,6 +122,8 @@ def test_a_vip_that_has_moved_is_where_the_speakers_have_it() -> None:
     for name, is_explained in (("moved", True), ("other", False)):
         texts = [step.text for step in explain(state, state.services[f"default/{name}"]).steps]
         assert ("iris1 returned after a failure; VIPs do not move back" in texts) is is_explained
+    steps = explain(with_faults(state, iris1={"flapping": True}), state.services["default/moved"]).steps
+    assert any(step.text.startswith("iris1 keeps failing") for step in steps)
 
 
 def with_faults(state: ClusterState, **faults: dict[str, object]) -> ClusterState:

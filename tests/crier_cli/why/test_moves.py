@@ -14,7 +14,7 @@ import pytest
 
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import KeepingStatus
+from crier.inspect.speaker_documents import KeepingStatus, SpeakerMember
 from crier.kube.model.endpoints import Endpoint
 from crier.kube.model.move_history import PastMove
 from crier_cli.why.command import explain
@@ -38,6 +38,11 @@ def on_iris1(*pods: Endpoint, policy: str = "Cluster") -> ClusterState:
     return replace(state, services={web.key: web}, slices=(slice_of("web", *pods),))
 
 
+def with_flapping(state: ClusterState, node: str) -> ClusterState:
+    members = (SpeakerMember(name, reachable=True, flapping=name == node) for name in NODES)
+    return change_documents(state, members=tuple(members))
+
+
 ELSEWHERE, SPREAD = on_iris1(endpoint("iris2")), on_iris1(endpoint("iris1"), endpoint("iris3"))
 CASES = {
     "the node is cordoned, and the addresses move to iris3 as soon as": cordon(SPREAD, "iris1"),
@@ -49,6 +54,7 @@ CASES = {
         TERMINATING, endpoint("iris2"), policy="Local"
     ),
     "on iris2, but it is cordoned": cordon(ELSEWHERE, "iris2"),
+    "on iris2, but it keeps failing": with_flapping(ELSEWHERE, "iris2"),
     "on iris2, but test connections through it fail": with_failed_tests(ELSEWHERE, "iris2"),
     "on iris2, but a move there was undone, and it is avoided until 2027-": with_avoided_node(
         ELSEWHERE, "iris2"
