@@ -141,7 +141,7 @@ def test_a_short_failover_time_waits_for_the_bpf_programs_of_all_speakers() -> N
 def test_the_self_checks_move_all_vips_from_a_node_that_the_lan_does_not_hear(fault: Serving) -> None:
     lan = Cluster(vips=8, self_check_interval=5.0)
     lan.set_fault(lan.owner, fault)
-    lan.run(30.0)
+    lan.run(15.0 if fault is Serving.UNHEARD else 30.0)  # an unheard node soon tries again
     # A peer has learned the fault.  0 is the ID of the VIPs' network.
     assert lan.speakers[lan.second].peers.view.check_serving(lan.owner, 0) is fault
     assert lan.speakers[lan.owner].answering == {}  # it replies for no VIP
