@@ -15,7 +15,8 @@ from typing import Final
 import msgspec
 
 from memberlist.failover_time import DEFAULT_FAILOVER_TIME
-from speaker.dataplane.peers.away_nodes import HUNG_TIME, Peer
+from speaker.dataplane.peers.away_nodes import HUNG_TIME
+from speaker.dataplane.peers.peer import Peer
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation

@@ -40,17 +40,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
 from enum import Enum, auto
 from math import inf
 from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from crier.net.packets import ip_to_bytes
-from memberlist import Node, State
-from speaker.dataplane.peers import metadata as member_metadata
-from speaker.dataplane.peers.metadata import Ability
+from speaker.dataplane.peers.peer import Peer
 from speaker.dataplane.peers.pinger import FIRST_PINGS, MAX_LOST_PINGS, Pinger, PingTimes, Target
 from speaker.dataplane.peers.silences import SilenceLog
 from speaker.dataplane.peers.takeover_wait import LAST_TEST_TIME, HiccupClock, TakeoverWait
@@ -77,57 +73,6 @@ HUNG_TIME: Final = 4.0
 AWAY_REPORT_TTL: Final = 1.0
 """Seconds for which a peer's report that a node is away counts."""
 MAX_AWAY_REPORTS: Final = 1024
-
-
-@dataclass(frozen=True, slots=True)
-class Peer:
-    """The state of another speaker, from gossip."""
-
-    name: str
-    targets: tuple[Target, ...] = ()
-    reachable: bool = True
-    """True if the speaker is reachable by gossip and is not about to stop."""
-    suspected: bool = False
-    has_left: bool = False
-    """True if the speaker has left the gossip cluster on purpose."""
-    stands_in: bool = True
-    """True if the speaker knows that an away node can keep its VIPs.  MetalLB's speakers and the oldest of
-    Crier always take over the VIPs of a speaker that is down.
-    """
-    away_nodes: tuple[tuple[str, Target], ...] = ()
-    """The away nodes that the speaker's metadata names.  Only earlier releases name any."""
-    stopping: bool = False
-    """True if the speaker is reachable by gossip, but about to stop.  Its node keeps its VIPs."""
-    has_announced_stop: bool = False
-    """True from the speaker's stop or leave until a new speaker runs."""
-    gossip_address: bytes = b""
-
-    @classmethod
-    def of(cls, node: Node) -> Peer:
-        metadata = member_metadata.decode_or_default(node.meta)
-        # Two parallel lists.  An interface's address can be empty, and overlong metadata omits them all.
-        interfaces = (*zip(metadata.addresses, metadata.macs, strict=False), *metadata.vlans)
-        return cls(
-            name=node.name,
-            targets=tuple(Target(address, mac) for address, mac in interfaces if address),
-            reachable=node.reachable and not metadata.stopping,
-            suspected=node.state is State.SUSPECT,
-            has_left=node.state is State.LEFT,
-            stands_in=Ability.STANDS_IN in member_metadata.find_abilities(node.meta),
-            away_nodes=tuple((away.name, Target(away.address, away.mac)) for away in metadata.away_nodes),
-            stopping=node.reachable and metadata.stopping,
-            has_announced_stop=metadata.stopping or node.state is State.LEFT,
-            gossip_address=ip_to_bytes(node.address),
-        )
-
-    @property
-    def needs_each_update(self) -> bool:
-        """True if each update must look at this speaker, even if gossip has no news about it: it is
-        suspected, stops, or is of an earlier release.
-        """
-        if self.reachable:
-            return self.suspected or bool(self.away_nodes) or not self.stands_in
-        return self.stopping
 
 
 class _State(Enum):

@@ -23,9 +23,10 @@ from speaker.dataplane.l2.carrier import SETTLE_TIME
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.peers import metadata as member_metadata
-from speaker.dataplane.peers.away_nodes import AwayNodes, Peer
+from speaker.dataplane.peers.away_nodes import AwayNodes
 from speaker.dataplane.peers.mac_table import MemberMacs
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
+from speaker.dataplane.peers.peer import Peer
 from speaker.dataplane.peers.pinger import ROUTED, Target
 from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.ipc.availability import ALL_BUT, Availability, to_node_network_pairs

@@ -14,7 +14,7 @@ from typing import Final
 
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.l2.subnets import Subnets
-from speaker.dataplane.peers.away_nodes import Peer
+from speaker.dataplane.peers.peer import Peer
 from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.view import PeerView
 

@@ -20,7 +20,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.peers.away_nodes import AWAY_REPORT_TTL, MAX_EARLY_PINGS, AwayNodes, Peer
+from speaker.dataplane.peers.away_nodes import AWAY_REPORT_TTL, MAX_EARLY_PINGS, AwayNodes
+from speaker.dataplane.peers.peer import Peer
 from speaker.dataplane.peers.pinger import MAX_LOST_PINGS, PingTimes, Target
 
 B = Target(b"\x0a\x00\x00\x02", b"bbbbbb")
