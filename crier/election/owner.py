@@ -78,23 +78,30 @@ def find_owner(
     if not tiers:
         available = (name for name in candidates if name == owner or is_eligible(name, network_id))
         return _elect_as_metallb(nodes, available)
-    if (
-        prefer_first
-        and owner
-        and (first := _find_healthy(nodes, candidates[:1], network_id, nodes.can_respond))
-    ):
-        return first
+    if prefer_first and owner and _find_healthy(nodes, candidates[:1], network_id, nodes.can_respond):
+        return candidates[0]
+    best = _elect_by_tier(nodes, split_into_tiers(candidates, tiers), network_id, owner, is_eligible)
+    # If no node is known to be healthy, a move would reset connections for nothing.
+    return best or owner or find_responding_candidate(nodes, candidates, network_id)
+
+
+def _elect_by_tier(
+    nodes: Nodes,
+    tiers: Iterable[Sequence[str]],
+    network_id: int,
+    owner: str | None,
+    is_eligible: Callable[[str, int], bool],
+) -> str | None:
+    """Return a node of the best tier in which one can serve.  Within that tier, the owner stays."""
     owner_works = owner is not None and not _has_failed_check(nodes, owner, network_id)
     held_down = nodes.flapping if owner_works else frozenset()
-    # The best tier with a node that can serve wins.  Within that tier, the owner stays.
-    for tier in split_into_tiers(candidates, tiers):
+    for tier in tiers:
         if owner_works and owner in tier:
             return owner
         challengers = (name for name in tier if name not in held_down)
         if healthy := _find_healthy(nodes, challengers, network_id, is_eligible):
             return healthy
-    # No node is known to be healthy, so a move would reset connections for nothing.
-    return owner or find_responding_candidate(nodes, candidates, network_id)
+    return None
 
 
 def _find_living_owner(

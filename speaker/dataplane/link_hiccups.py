@@ -14,15 +14,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from math import inf
-from typing import NamedTuple
 
 from speaker.dataplane.l2.carrier import SETTLE_TIME
-from speaker.dataplane.peers.takeover_wait import HiccupClock, TakeoverWait
-
-
-class _Hiccup(NamedTuple):
-    until: float
-    takeover_waits: bool
+from speaker.dataplane.peers.takeover_wait import Hiccup, HiccupClock, TakeoverWait
 
 
 class LinkHiccups:
@@ -33,7 +27,7 @@ class LinkHiccups:
         self._wait, self._list_successors = wait, list_successors
         self._clocks: dict[int, HiccupClock] = {}
         """One for each network that has ever worked.  Any other gets no wait."""
-        self._hiccups: dict[int, _Hiccup] = {}
+        self._hiccups: dict[int, Hiccup] = {}
 
     @property
     def due_at(self) -> float:
@@ -66,4 +60,4 @@ class LinkHiccups:
             clock = self._clocks[network]
             clock.start(now)
             if takeover_waits or not has_gossip_link:
-                self._hiccups[network] = _Hiccup(clock.find_deadline(now) + SETTLE_TIME, takeover_waits)
+                self._hiccups[network] = Hiccup(clock.find_deadline(now) + SETTLE_TIME, takeover_waits)

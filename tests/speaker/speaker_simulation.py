@@ -7,6 +7,7 @@ A node's kernel can live without its speaker.  The same seed gives the same run.
 from __future__ import annotations
 
 import random
+from bisect import bisect
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from ipaddress import IPv4Address
@@ -326,6 +327,11 @@ class SpeakerSimulation(Simulation):
         self._loaded.clear()
 
     # ------------------------------------------------------------------------------ what is observed
+
+    def peak(self) -> int:
+        """Return the most ARP frames that one node has sent in a second."""
+        ports = ([at for sender, at in self.arp_frames if sender == name] for name in self._names)
+        return max(bisect(times, at + 1) - index for times in ports for index, at in enumerate(times))
 
     def responders(self, vip: str) -> list[str]:
         return [name for name, one in self.speakers.items() if one.host.running and vip in one.answering]

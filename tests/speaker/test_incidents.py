@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import random
-from bisect import bisect
 
 import pytest
 
@@ -154,6 +153,5 @@ def test_frames_in_the_name_of_a_dead_node_cause_no_flood():
         for vip in VIPS:
             lan._frame("n0", vip, "n2")
         lan.run(0.05)
-    times = [at for sender, at in lan.arp_frames if sender == "n0"]
-    assert len(times) <= 60
-    assert max(bisect(times, at + 1) - index for index, at in enumerate(times)) <= 15
+    assert sum(sender == "n0" for sender, _ in lan.arp_frames) <= 60
+    assert lan.peak() <= 15

@@ -14,7 +14,7 @@ Switches and hosts believe the last gratuitous ARP that they received.  So the o
 gratuitous ARP of its own, at most once every `DEFEND_INTERVAL`.  It never stops responding, because any host
 can forge gratuitous ARP (RFC 5227 section 2.4, rule c).
 
-A speaker that receives nothing takes all VIPs, and announces them for a minute.  Gossip cannot stop it, so
+A speaker that hears no peer takes all VIPs, and may announce them for a minute.  Gossip cannot stop it, so
 the majority answers each of its announcements, as fast as the budget of frames allows.
 """
 

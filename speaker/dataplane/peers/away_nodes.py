@@ -49,7 +49,7 @@ from msgspec import Struct
 from speaker.dataplane.peers.peer import Peer
 from speaker.dataplane.peers.pinger import FIRST_PINGS, MAX_LOST_PINGS, Pinger, PingTimes, Target
 from speaker.dataplane.peers.silences import SilenceLog
-from speaker.dataplane.peers.takeover_wait import LAST_TEST_TIME, HiccupClock, TakeoverWait
+from speaker.dataplane.peers.takeover_wait import LAST_TEST_TIME, Hiccup, HiccupClock, TakeoverWait
 from speaker.ipc.connectivity import Connectivity
 
 MAX_EARLY_PINGS: Final = 25
@@ -113,13 +113,6 @@ class _Node(Struct):
         return self.peer is not None and self.peer.has_left
 
 
-class _Hiccup(NamedTuple):
-    """The first seconds of a node's silence."""
-
-    until: float
-    takeover_waits: bool
-
-
 class _AwayReport(NamedTuple):
     """A peer's report that a node is away, with the address to ping."""
 
@@ -142,7 +135,7 @@ class AwayNodes:
         self._nodes: dict[str, _Node] = {}
         self._reports: dict[str, _AwayReport] = {}
         self._pingers: dict[str, Pinger] = {}
-        self._hiccups: dict[str, _Hiccup] = {}
+        self._hiccups: dict[str, Hiccup] = {}
         self._down_until: dict[str, float] = {}
         """Infinity while a node that is down is silent."""
         self.hung: frozenset[str] = frozenset()
@@ -452,7 +445,7 @@ class AwayNodes:
             if self._side.seems_cut_off:
                 node.clock.excuse()  # or a speaker whose own link flaps would soon take all VIPs
             awaited = self._wait.select_awaited({node.name}, seems_cut_off=self._side.seems_cut_off)
-            self._hiccups[node.name] = _Hiccup(node.clock.find_deadline(since), bool(awaited))
+            self._hiccups[node.name] = Hiccup(node.clock.find_deadline(since), bool(awaited))
 
     def _judge(self, node: _Node, pinger: Pinger, now: float) -> None:
         """Choose the state of a node without a running speaker, unless that must wait for its hiccup."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -50,6 +50,13 @@ class TakeoverWait:
         if seems_cut_off or self._me not in self.with_persistence:
             return peers - {self._me}
         return (peers - self.with_persistence) | (peers & self.peers_without_path)
+
+
+class Hiccup(NamedTuple):
+    """The first seconds of the silence of a node or a link."""
+
+    until: float
+    takeover_waits: bool
 
 
 class HiccupClock(Struct):

@@ -172,8 +172,7 @@ class Bidder:
                 lost[name] = entry
         self._speakers, self._lost = speakers, lost
         self._running = {name: each.bid or MedBid() for name, each in running.items() if each.has_sessions}
-        reached = sum(each.is_working and not each.in_hiccup for each in speakers.values())
-        if Connectivity(reached + 1, len(speakers) + 1).side is Side.MAJORITY:
+        if _has_majority(speakers):
             self._flaps.update(newly_failed, running, now)
         else:
             self._flaps = FlappingNodes()  # the fault may be this node's own
@@ -299,6 +298,11 @@ class Bidder:
             is_last = not self._running and each.is_outbid
             meds.append(_outbid(each.med) if is_last else max(_outbid(each.med), self._lowest))
         return min(meds)
+
+
+def _has_majority(others: Mapping[str, Speaker]) -> bool:
+    reached = sum(each.is_working and not each.in_hiccup for each in others.values())
+    return Connectivity(reached + 1, len(others) + 1).side is Side.MAJORITY
 
 
 def _outbid(med: int) -> int:

@@ -6,8 +6,6 @@ packets, and `responders(vip)` the speakers that reply to ARP.
 
 from __future__ import annotations
 
-from bisect import bisect
-
 from crier.inspect.reader import LAN_CHECKERS
 from speaker.dataplane.ownership.effects import AnnounceTakeover
 from speaker.ipc.messages import Vip
@@ -50,11 +48,6 @@ class Cluster(SpeakerSimulation):
     def _ping_node(self, speaker, target) -> None:
         if speaker.name not in self.outside:
             super()._ping_node(speaker, target)
-
-    def peak(self) -> int:
-        """Return the most ARP frames that one node has sent in a second."""
-        ports = ([at for sender, at in self.arp_frames if sender == name] for name in self._names)
-        return max(bisect(times, at + 1) - index for times in ports for index, at in enumerate(times))
 
     def restart(self, name="n0") -> None:
         self.stop(name)

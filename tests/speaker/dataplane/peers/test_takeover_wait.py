@@ -10,14 +10,14 @@ import pytest
 
 from speaker.dataplane.effects import Snapshot
 from speaker.ipc.availability import Serving
-from speaker.ipc.messages import ConnectionRules
 from tests.speaker.dataplane.one_owner import VIP, Cluster
+from tests.speaker.speaker_simulation import BPF_OFF
 from tests.tools.extended import extended
 
 
 def turn_persistence_off(lan, *names):
     for name in names or lan.speakers:
-        lan._set_bpf_program(lan.speakers[name], ConnectionRules(ready=True, keeps=False, spreads=False))
+        lan._set_bpf_program(lan.speakers[name], BPF_OFF)
     lan.run(1.0)
 
 
