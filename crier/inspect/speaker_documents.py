@@ -452,6 +452,13 @@ class CannotServe(msgspec.Struct, frozen=True):
     """The interfaces that the L2Advertisements name, or else those in the subnet of the VIP."""
 
 
+class FailedTest(msgspec.Struct, frozen=True):
+    """A node, and up to 64 VIPs whose test SYNs fail through it although they work through another node."""
+
+    node: str
+    addresses: tuple[str, ...] = ()
+
+
 class DesiredStateStatus(msgspec.Struct, frozen=True):
     """The version of the desired state, such as the VIPs and their candidates, that the speaker's control
     plane has sent to its data plane.
@@ -511,6 +518,8 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     """The parts of the speaker that a bug has stopped."""
     tests_half_open: bool = False
     """False for an older speaker, which completes connections and sends datagrams for `/why?service=`."""
+    failed_tests: tuple[FailedTest, ...] = ()
+    """The other nodes that this speaker has seen fail, until they work again."""
 
     def find_unreached(self, nodes: Iterable[str]) -> set[str]:
         """Return those of `nodes` that the speaker does not reach by gossip, as far as the document shows."""
