@@ -111,6 +111,14 @@ HANDOVERS: Final = FeatureEntry(
     safe_state="no optional move leaves the node, and no move to it is undone",
     fallback="withdraw_handovers",
 )
+# Moves a VIP off a node that lives, but does not serve it.
+SERVING: Final = FeatureEntry(
+    "serving tests",
+    "serving.feature:ServingTests",
+    # Even without `--serving-tests`, it passes orders on to a node that has lost the API server.
+    is_configured=lambda situation: situation.settings.membership,
+    safe_state="this speaker tests no other node, and its verdicts expire",
+)
 SYMMETRIC_ROUTING: Final = FeatureEntry(
     "symmetric routing",
     "symmetric_routing.feature:SymmetricRouting",
@@ -182,6 +190,7 @@ DHCP: Final = FeatureEntry(
 FEATURES: Final = (
     PERSISTENCE,
     HANDOVERS,
+    SERVING,
     SYMMETRIC_ROUTING,
     EGRESS,
     EGRESS_CLEANUP,

@@ -246,6 +246,12 @@ class Settings(CommonSettings):
         help="move traffic off cordoned nodes and terminating pods, and VIPs to their pods; false: only off "
         "nodes that cannot serve it",
     )
+    serving_tests: bool = flags.switch(
+        "--serving-tests",
+        env="CRIER_SERVING_TESTS",
+        default=True,
+        help="send test SYNs through other nodes, and move a VIP that fails only through its own node",
+    )
     balance: bool = flags.switch(
         "--balance",
         env="CRIER_BALANCE",

@@ -15,7 +15,7 @@ import struct
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
-from crier.net.packets import ACK, SYN
+from crier.net.packets import ACK, RST, SYN
 
 LOAD_BYTE, LOAD_HALF, LOAD_WORD, RETURN = 0x30, 0x28, 0x20, 0x06
 EQUAL, GREATER, NOT_LESS, HAS_BIT = 0x15, 0x25, 0x35, 0x45
@@ -79,15 +79,15 @@ def neighbour_discovery(interface: int, addresses: Ranges) -> bytes:
     return _program(interface, tests, [(74, addresses), (34, addresses)])
 
 
-def tcp_from(interface: int, address: bytes) -> bytes:
-    """Return a program that accepts TCP segments from this address.
+def replies_to_syns(interface: int, version: int, acknowledged: Ranges) -> bytes:
+    """Return a program that accepts SYN-ACKs and resets with these acknowledgment numbers.
 
-    It compares only the last 32 bits of an IPv6 address.  Segments with IPv6 extension headers are dropped.
+    Segments with IP options or IPv6 extension headers are dropped.
     """
-    last = int.from_bytes(address[-4:], "big")
-    # The offsets of the protocol and of the source's last 32 bits, in IPv4 and in IPv6.  Protocol 6 is TCP.
-    protocol, source = (23, 26) if len(address) == 4 else (20, 34)
-    return _program(interface, [(LOAD_BYTE, protocol, (6,))], [(source, ((last, last),))])
+    # The offsets of the protocol and of the TCP header.  Protocol 6 is TCP.
+    protocol, tcp = (23, 34) if version == 4 else (20, 54)
+    tests = [(LOAD_BYTE, protocol, (6,)), (LOAD_BYTE, tcp + 13, (SYN | ACK, RST | ACK))]
+    return _program(interface, tests, [(tcp + 8, acknowledged)])
 
 
 def udp_to(interface: int, port: int) -> bytes:

@@ -11,8 +11,8 @@ import errno
 import random
 import socket
 import struct
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final, NamedTuple
 
@@ -22,11 +22,20 @@ from msgspec import Struct
 from bgp_lite.host.addresses import addresses
 from crier.net import arp, bpf, ndp
 from crier.net.ethernet import BROADCAST, ETH_P_ARP, ETH_P_IP, ETH_P_IPV6, HEADER, MAX_FRAME, BadFrame
-from crier.net.packets import ACK, RST, SYN, Segment
+from crier.net.packets import RST, SYN, Segment
 
 TIMEOUT: Final = 0.2
 """Seconds to wait for each reply."""
 USUAL_TTL: Final = 64
+SERVE_HERE_TTL: Final = 9
+"""With `--balance`, nodes pass new connections on to each other, but not a SYN with this TTL."""
+_SEQUENCE_NUMBERS: Final = 1 << 22
+"""The size of the range from which one socket draws them.  Its filter passes only replies in that range."""
+_MIN_TTL_OPTIONS: Final = {
+    socket.AF_INET: (socket.IPPROTO_IP, 21),
+    socket.AF_INET6: (socket.IPPROTO_IPV6, 73),
+}
+"""IP_MINTTL and IPV6_MINHOPCOUNT."""
 _PORTS: Final = range(20000, 60000)
 """The range for the source port of the first SYN."""
 _BURST, _BURST_INTERVAL = 16, 0.01
@@ -53,9 +62,9 @@ class LanClient:
 
     def __init__(self, interface: str, address: str, port: int) -> None:
         """Open the sockets.  Raises OSError."""
-        self._port = port
-        self._query = AddressQuery(interface, ip_address(address))
-        self._syns = SynSender(interface, ip_address(address))
+        self._address, self._port = ip_address(address), port
+        self._query = AddressQuery(interface, self._address)
+        self._syns = SynSender(interface, own_address(interface, self._address))
 
     @property
     def mac(self) -> str:
@@ -83,8 +92,19 @@ class LanClient:
 
     async def _connect(self, mac: str, own_mac: bytes) -> str:
         """Send a SYN to the host at `mac`.  Return the MAC address that accepts it, or ""."""
-        replies = await self._syns.send([(mac, self._port)], own_mac, TIMEOUT)
+        syn = Syn(bytes.fromhex(mac.replace(":", "")), self._address.packed, self._port)
+        replies = await self._syns.send([syn], own_mac, TIMEOUT)
         return next((reply.mac for reply in replies if reply.accepted), "")
+
+
+class Syn(NamedTuple):
+    """The destination of a SYN."""
+
+    mac: bytes
+    address: bytes
+    port: int
+    source_port: int = 0
+    """0: a random one."""
 
 
 class Reply(NamedTuple):
@@ -98,17 +118,18 @@ class Reply(NamedTuple):
 
 
 class SynSender:
-    """Sends SYNs for one address to MAC addresses.  No connection is completed, so no program sees one."""
+    """Sends SYNs from one address to MAC addresses.  No connection is completed, so no program sees one."""
 
-    def __init__(self, interface: str, address: IPv4Address | IPv6Address) -> None:
+    def __init__(self, interface: str, source: IPv4Address | IPv6Address) -> None:
         """Open the socket.  Raises OSError."""
-        self._source, self._target = own_address(interface, address).packed, address.packed
-        self._ethertype = ETH_P_IP if address.version == 4 else ETH_P_IPV6
-        reply_filter = bpf.tcp_from(socket.if_nametoindex(interface), address.packed)
+        self._source, self._first_sequence = source.packed, random.getrandbits(31)
+        self._ethertype = ETH_P_IP if source.version == 4 else ETH_P_IPV6
+        acknowledged = self._first_sequence + 1, self._first_sequence + _SEQUENCE_NUMBERS
+        reply_filter = bpf.replies_to_syns(socket.if_nametoindex(interface), source.version, (acknowledged,))
         self._socket = bpf.open_socket(interface, self._ethertype, reply_filter)
 
     async def send(
-        self, targets: Iterable[tuple[str, int]], own_mac: bytes, timeout: float, ttl: int = USUAL_TTL
+        self, targets: Iterable[Syn], own_mac: bytes, timeout: float, ttl: int = USUAL_TTL
     ) -> list[Reply]:
         """Send a SYN from `own_mac` to each MAC address and port.  Return the replies that arrive up to
         `timeout` seconds after the last SYN.
@@ -116,30 +137,30 @@ class SynSender:
         Raises OSError.
         """
 
-        def send_frame(mac: str, segment: Segment) -> None:
-            head = bytes.fromhex(mac.replace(":", "")) + own_mac + self._ethertype.to_bytes(2)
-            self._socket.send(head + segment.encode(ttl))
+        def send_frame(mac: bytes, segment: Segment) -> None:
+            self._socket.send(mac + own_mac + self._ethertype.to_bytes(2) + segment.encode(ttl))
 
         # The SYNs without a reply, by what their reply will have: source port, destination port and
         # acknowledged number.  Each comes with its index among the targets, and its MAC address.
-        waiting: dict[tuple[int, int, int], tuple[int, str, Segment]] = {}
+        waiting: dict[tuple[int, int, int], tuple[int, bytes, Segment]] = {}
         replies = []
 
         def read_reply(frame: bytes) -> None:
             syn_key, flags = _decode_tcp(frame)
-            if flags & ACK and flags & (SYN | RST) and syn_key in waiting:
+            if syn_key in waiting:
                 place, mac, syn = waiting.pop(syn_key)
                 replies.append(Reply(place, not flags & RST, frame[6:12].hex(":")))
                 if not flags & RST:  # this kernel's own reset would not go to that MAC address
                     send_frame(mac, syn._replace(flags=RST, sequence=syn.sequence + 1))
 
         first_port = random.choice(_PORTS)
-        for place, (mac, port) in enumerate(targets):
+        for place, (mac, address, port, source_port) in enumerate(targets):
             if place and not place % _BURST:
                 with trio.move_on_after(_BURST_INTERVAL):
                     while True:
                         read_reply(await receive(self._socket))
-            syn = Segment(self._source, self._target, first_port + place, port, SYN, random.getrandbits(31))
+            sequence = self._first_sequence + random.randrange(_SEQUENCE_NUMBERS)
+            syn = Segment(self._source, address, source_port or first_port + place, port, SYN, sequence)
             waiting[port, syn.source_port, syn.sequence + 1] = place, mac, syn
             send_frame(mac, syn)
         with trio.move_on_after(timeout):
@@ -149,10 +170,29 @@ class SynSender:
         with suppress(BlockingIOError):
             for _ in range(_MAX_UNREAD if waiting else 0):
                 read_reply(self._socket.recv(MAX_FRAME))
+        for _, mac, syn in waiting.values():  # or conntrack would list an open connection for two minutes
+            send_frame(mac, syn._replace(flags=RST, sequence=syn.sequence + 1))
         return replies
 
     def close(self) -> None:
         _close_in_background(self._socket)
+
+
+@contextmanager
+def reserve_silent_ports(address: str, count: int) -> Iterator[list[int]]:
+    """Yield TCP ports of a local address at which the kernel drops SYN-ACKs.  Raises OSError.
+
+    At a closed port it would send a reset, and first an ARP request for the sender.  A socket that demands
+    the highest TTL (RFC 5082) prevents that without any capability.
+    """
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.socket(family)) for _ in range(count)]
+        for sock in sockets:
+            sock.setsockopt(*_MIN_TTL_OPTIONS[family], 255)
+            sock.bind((address, 0))
+            sock.listen(0)
+        yield [sock.getsockname()[1] for sock in sockets]
 
 
 def _decode_tcp(frame: bytes) -> tuple[tuple[int, int, int], int]:

@@ -61,6 +61,7 @@ from speaker.ipc.messages import (
     VipStatuses,
 )
 from speaker.metrics import Metrics
+from speaker.node_shutdown import does_kube_proxy_stop
 from speaker.settings import BgpType, Settings
 
 log = logs.get(__name__)
@@ -212,7 +213,8 @@ class ControlPlane:
 
     async def close(self) -> None:
         """End the BGP sessions cleanly, because the Pod stops."""
-        await self.bgp.close()
+        may_be_reboot = self.bgp.keeps_routes_after_stop and bool(self._kube_proxy.works)
+        await self.bgp.close(is_reboot=may_be_reboot and await does_kube_proxy_stop())
 
     async def _plan_and_send(self) -> None:
         """Plan, send and report after each change.  Never returns."""

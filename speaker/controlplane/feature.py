@@ -74,6 +74,10 @@ class ClusterObjects(Protocol):
     def own_lease(self) -> NodeFacts | None:
         """This speaker's Lease; None until the control plane has created it."""
 
+    @property
+    def is_current(self) -> bool:
+        """True while the watches of all objects for the plan are open."""
+
     def speaker_nodes(self) -> frozenset[str]:
         """Return the nodes that have a speaker, also if it has not started yet."""
 

@@ -77,6 +77,7 @@ from speaker.ipc.messages import (
     LazyDesiredState,
     PeersWithoutPath,
     PublishBid,
+    PublishVerdicts,
     Seeds,
     Successors,
 )
@@ -181,6 +182,8 @@ class DataPlane:
                 self.ownership.prefer_successors(message.nodes)
             case PublishBid(bid):  # the MED of this node's BGP routes, for the gossip metadata
                 self._perform(self.core.set_bid(bid, trio.current_time()))
+            case PublishVerdicts(verdicts):
+                await self._perform_in_batches(self.core.publish_verdicts(verdicts, trio.current_time))
             case PeersWithoutPath(nodes):
                 self._perform(self.core.set_peers_without_path(nodes))
             case ConnectionRules():  # the state of the BPF program that keeps connections when a VIP moves
@@ -312,8 +315,8 @@ class DataPlane:
                 self.l2.schedule_gratuitous(ip_to_bytes(effect.address), effect.series)
             case ReportEvent(what, subject, why, mac):
                 self.reports.events.report(what, subject, why, mac)
-            case PingNode(target, interface, port):
-                self.pings.send(target, interface, port)
+            case PingNode(target, interface, port, tests_port):
+                self.pings.send(target, interface, port, tests_port=tests_port)
             case Command():
                 self._run_command(effect)
             case Snapshot():
@@ -347,8 +350,8 @@ class DataPlane:
             case Command.REPLY_TO_PENDING if not self.l2.has_just_stalled:
                 self.l2.reply_to_pending()
             case Command.READ_PING_REPLIES:
-                for target, interface in self.pings.take_replies():
-                    self.core.handle_ping_reply(target, interface)
+                for target, interface, reply in self.pings.take_replies():
+                    self.core.handle_ping_reply(target, interface, reply)
             case Command.READ_FRAME_COUNTER:
                 self.core.handle_frame_count(self.l2.count_frames(), trio.current_time())
             case Command.READ_LINKS:
@@ -419,9 +422,9 @@ class DataPlane:
             self.ownership.announce_all(Series.ONCE)
             self._wakeup.set()
 
-    async def leave(self) -> None:
+    async def leave(self, *, is_reboot: bool = False) -> None:
         """Let other speakers respond for all VIPs, and wait until they confirm it, or for a timeout."""
-        self._perform(self.core.stop(trio.current_time()))
+        self._perform(self.core.stop(trio.current_time(), is_reboot=is_reboot))
         # `leaves_gossip` is False if the node keeps its VIPs and only the speaker stops.  Otherwise, first
         # hand over the VIPs with a chosen successor: after the leave, any peer could take them.
         while self.core.leaves_gossip and self.ownership.awaits_preferred_successor:

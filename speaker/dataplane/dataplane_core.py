@@ -74,7 +74,7 @@ from speaker.dataplane.ownership.timers import AT_ONCE
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.failover_time import FailoverTimes
 from speaker.dataplane.peers.neighbor_refresh import NeighborRefresh
-from speaker.dataplane.peers.pinger import Target
+from speaker.dataplane.peers.pinger import PingReply, Target
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.dataplane.peers.view import Peers
@@ -84,6 +84,7 @@ from speaker.dataplane.self_check.rounds import SelfChecks
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.connectivity import LARGE
 from speaker.ipc.messages import MAX_WATCHED, ConnectionRules, FailoverTime, KubeProxyState, MedBid, Vip
+from speaker.ipc.verdicts import NodeVerdict
 
 _FLUSH_FIRST: Final = 24
 """Number of effects after which the first gratuitous ARP is sent, so that it does not wait for a whole batch.
@@ -213,15 +214,20 @@ class DataPlaneCore:
         yield from dict.fromkeys(controls)  # each only once
         self.self_checks.schedule_round(now)
 
-    def stop(self, now: float) -> Effects:
+    @property
+    def keeps_vips_after_stop(self) -> bool:
+        """True if peers would stand in for this speaker, unless its node reboots."""
+        is_leaving = self._settings.node_name in self.peers.leaving
+        return self.peers.away_nodes.are_stand_ins_possible and not is_leaving
+
+    def stop(self, now: float, *, is_reboot: bool = False) -> Effects:
         """Hand all VIPs over to peers.  The process may exit when `ownership.is_responding` is False.
 
-        If the node is *leaving* (cordoned, shut down or not ready), other nodes take the VIPs over.
+        If the node reboots or is *leaving* (cordoned, shut down or not ready), other nodes take the VIPs.
         Otherwise the node keeps its traffic: peers stand in, and respond with this node's MAC address.  Then
         this speaker stays in gossip and publishes `stopping`, so that its peers treat it as after a crash.
         """
-        is_leaving = self._settings.node_name in self.peers.leaving
-        node_stays = self.peers.away_nodes.are_stand_ins_possible and not is_leaving
+        node_stays = self.keeps_vips_after_stop and not is_reboot
         self.own.stopping, self.leaves_gossip = node_stays, not node_stays
         yield from self._publish_metadata(now)
         yield from self._emit(self.ownership.leave(now, node_stays=node_stays), now)
@@ -276,6 +282,12 @@ class DataPlaneCore:
         """Publish whether this node's kube-proxy works, which the node needs to serve a VIP."""
         self.own.kube_proxy = state
         yield from self._publish_metadata(now)
+
+    def publish_verdicts(self, verdicts: Sequence[NodeVerdict], clock: Callable[[], float]) -> Effects:
+        """Pass this speaker's verdicts on to all peers, and obey them.  Yields checkpoints."""
+        for effects in self.peer_protocol.publish_verdicts(verdicts, clock):
+            yield from self._emit(effects, clock())
+            yield Command.CHECKPOINT
 
     def set_bid(self, bid: MedBid, now: float) -> Effects:
         """Publish the MED of this node's BGP routes.  If a node dies, the others underbid its MED."""
@@ -378,8 +390,8 @@ class DataPlaneCore:
             yield NoteOverwritten(vip)
         yield from self._emit(self.ownership.handle_frame(vip, sender, now, probing=use is Use.PROBED), now)
 
-    def handle_ping_reply(self, target: Target, interface: str) -> None:
-        self.peers.away_nodes.handle_reply(target, interface)
+    def handle_ping_reply(self, target: Target, interface: str, reply: PingReply = PingReply.ECHO) -> None:
+        self.peers.away_nodes.handle_reply(target, interface, reply)
 
     def handle_control_reply(self, target: Target, interface: str) -> None:
         self.self_checks.monitor.handle_control_reply(target, interface)

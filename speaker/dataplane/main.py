@@ -31,6 +31,7 @@ from speaker.dataplane.settings import DataPlaneSettings
 from speaker.dataplane.supervisor import Supervisor
 from speaker.excluded_interfaces import read_patterns_in_child
 from speaker.ipc.messages import LazyControlPlaneMessage, PingMember
+from speaker.node_shutdown import does_kube_proxy_stop
 from speaker.settings import PROGRAM, Settings
 
 log = logs.get(__name__)
@@ -134,8 +135,11 @@ async def _end_without_address(gossip: Gossip) -> None:
 async def _leave(dataplane: DataPlane, controlplane: Supervisor) -> None:
     """Hand the VIPs over, withdraw the routes, and then end the BFD sessions."""
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(dataplane.leave)
         nursery.start_soon(controlplane.stop)
+        may_be_reboot = dataplane.core.keeps_vips_after_stop and dataplane.core.own.kube_proxy.works
+        if is_reboot := may_be_reboot and await does_kube_proxy_stop():
+            log.info("node_shuts_down", why="kube-proxy has stopped, too")
+        await dataplane.leave(is_reboot=is_reboot)
     dataplane.bfd.leave()
     dataplane.reports.events.forward(_LAST_EVENTS)
 

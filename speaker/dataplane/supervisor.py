@@ -56,7 +56,7 @@ _CHECK_INTERVAL: Final = 2.3
 """Seconds between two checks for a hang.  The data plane sends a health report every 2 s.  With 2 s, each
 check could happen just after a report was written, and never find the socket empty."""
 
-STOP_TIMEOUT: Final = 1.5
+STOP_TIMEOUT: Final = 1.8
 """Seconds from SIGTERM to SIGKILL when the control plane is stopped."""
 
 STACK_DUMP_TIMEOUT: Final = 0.5

@@ -78,6 +78,8 @@ class Availability:
     """The away nodes whose speaker has vanished seconds ago without a word.  Their pods may hang, too."""
     flapping: AbstractSet[str] = frozenset()
     """The nodes that keep failing.  They can serve, but draw no VIP away from a node that works."""
+    crashed: AbstractSet[str] = frozenset()
+    """The away nodes whose speaker has ended without a word.  They keep each VIP that passes its tests."""
 
     @property
     def working_nodes(self) -> AbstractSet[str]:
@@ -102,6 +104,10 @@ class Availability:
         if node in self.kube_proxy_failed:
             return Serving.NO_KUBE_PROXY
         return Serving.UNCONFIRMED if node in self.without_kube_proxy else Serving.YES
+
+    def can_take_over(self, node: str, network_id: int) -> bool:
+        """Return whether the node's speaker runs, and the node has passed its own health checks."""
+        return self.can_respond(node, network_id) and self.check_serving(node, network_id) is Serving.YES
 
     def _find_lan_fault(self, node: str, network_id: int) -> Serving | None:
         if (node, network_id) in self.missing:
@@ -164,6 +170,7 @@ class Availability:
             unable={member.name: frozenset(member.unable) for member in available if member.unable},
             away=select(lambda member: member.away),
             hung=select(lambda member: member.hung),
+            crashed=select(lambda member: member.crashed),
             flapping=select(lambda member: member.flapping),
             without_kube_proxy=select(lambda member: member.lacks_kube_proxy),
             kube_proxy_failed=select(lambda member: member.kube_proxy_failed),

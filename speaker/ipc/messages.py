@@ -26,8 +26,9 @@ from bgp_lite.errors import Explanation
 from crier.ops.containment import Failure
 from crier.ops.silences import RecentSilences
 from speaker.ipc.connectivity import Connectivity
+from speaker.ipc.verdicts import NodeVerdict
 
-PROTOCOL: Final = 22
+PROTOCOL: Final = 23
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
 MAX_FRAME: Final = 32 * 1024 * 1024
@@ -298,6 +299,12 @@ class PublishBid(_Message, frozen=True):
     bid: MedBid
 
 
+class PublishVerdicts(_Message, frozen=True):
+    """Makes the data plane obey these verdicts, and pass them on by gossip."""
+
+    verdicts: tuple[NodeVerdict, ...]
+
+
 class AskLan(_Message, frozen=True):
     """Makes the data plane send ARP requests for some VIPs soon, because a user wants to see who responds."""
 
@@ -367,6 +374,9 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """True if the node is away, and its speaker has vanished seconds ago without announcing its stop."""
     flapping: bool = False
     """True if the node keeps failing, so that no VIP returns to it until its hold-down ends."""
+    crashed: bool = False
+    """True if the node is away, and its speaker has ended without announcing its stop."""
+    obeys_verdicts: bool = False
 
 
 class Members(_Message, frozen=True):
@@ -387,6 +397,8 @@ class Members(_Message, frozen=True):
     """The members that have announced the shutdown of their node: it is cordoned, not ready or being deleted,
     and its speaker has left gossip.
     """
+    macs_by_address: dict[str, dict[bytes, bytes]] = {}
+    """For each member, an IP address of each of its interfaces, with the MAC address."""
 
 
 class VipStatus(msgspec.Struct, frozen=True, gc=False):
@@ -425,6 +437,8 @@ class VipStatus(msgspec.Struct, frozen=True, gc=False):
     """Unix time of the last self-check, whose replies are in `answered_by`; 0 if there was none."""
     is_isolated: bool = False
     """True if that self-check got no reply, but proves nothing: no other node replies on its LAN either."""
+    verdicts: tuple[NodeVerdict, ...] = ()
+    """This field is not a part of `/status`."""
 
 
 class VipStatuses(_Message, frozen=True):
@@ -630,6 +644,7 @@ ControlPlaneMessage: TypeAlias = (
     | AskLan
     | PingMember
     | PublishBid
+    | PublishVerdicts
 )
 LazyControlPlaneMessage: TypeAlias = (
     LazyDesiredState
@@ -642,6 +657,7 @@ LazyControlPlaneMessage: TypeAlias = (
     | AskLan
     | PingMember
     | PublishBid
+    | PublishVerdicts
 )
 DataPlaneMessage: TypeAlias = (
     Hello

@@ -48,7 +48,7 @@ from speaker.dataplane.ownership.effects import (
     StopResponding,
 )
 from speaker.dataplane.peers.gossip import LIST_TIMEOUT
-from speaker.dataplane.peers.pinger import ROUTED, Target
+from speaker.dataplane.peers.pinger import ROUTED, PingReply, Target
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.settings import DataPlaneSettings
@@ -157,6 +157,8 @@ class SpeakerSimulation(Simulation):
         """The nodes on each side of a partition.  Each side has hosts that ask for the VIPs."""
         self.unplugged: frozenset[str] = frozenset()
         """Nodes that get no frame at all, not even from a client."""
+        self.firewalled: set[str] = set()
+        """Nodes whose gossip port replies to no SYN."""
         self.has_second_lan = False
         """True if the kernels also reach each other on eth1, which no partition cuts.  Gossip uses eth0."""
         self.has_isolated_ports = has_isolated_ports
@@ -494,6 +496,8 @@ class SpeakerSimulation(Simulation):
                 speaker.announcements.start(vip, self.now, series)
             case Command.FLUSH_GRATUITOUS:
                 self._announce(speaker)
+            case PingNode(target, tests_port=True):
+                self._test_gossip_port(speaker, target)
             case PingNode(target, interface) if interface == ROUTED:
                 self._ping_gossip_address(speaker, target)
             case PingNode(target):
@@ -528,13 +532,18 @@ class SpeakerSimulation(Simulation):
             for interface in interfaces:
                 self.at(self._delay(), partial(speaker.core.handle_ping_reply, target, interface))
 
-    def _ping_gossip_address(self, speaker: Speaker, target: Target) -> None:
+    def _ping_gossip_address(self, speaker: Speaker, target: Target, reply=PingReply.ECHO) -> None:
         name, me = (
             self._by_address[str(IPv4Address(target.address))],
             speaker.name,
         )
         if self._kernel_answers(name) and not self.network.cut & {(name, me), (me, name)}:
-            speaker.core.handle_ping_reply(target, ROUTED)
+            speaker.core.handle_ping_reply(target, ROUTED, reply)
+
+    def _test_gossip_port(self, speaker: Speaker, target: Target) -> None:
+        name = self._by_address[str(IPv4Address(target.address))]
+        reply = PingReply.PORT_OPEN if self.hosts[name].running else PingReply.PORT_CLOSED
+        self._ping_gossip_address(speaker, target, PingReply.ECHO if name in self.firewalled else reply)
 
     def _kernel_answers(self, name: str) -> bool:
         return name not in self.dead_nodes and self.hosts[name].paused_until <= self.now

@@ -15,6 +15,7 @@ The data plane runs BFD, and knows by gossip which nodes are reachable and can s
 
 from __future__ import annotations
 
+import dataclasses
 import math
 import random
 from collections.abc import Callable, Mapping, Sequence
@@ -37,7 +38,7 @@ from crier.ops.pacing import Wakeup
 from speaker.controlplane.bgp import config
 from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodesWatch
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
-from speaker.controlplane.bgp.backend import BgpBackend, SessionView
+from speaker.controlplane.bgp.backend import BgpBackend, SessionView, find_peers_that_keep_routes
 from speaker.controlplane.bgp.bfd import PeerBfd
 from speaker.controlplane.bgp.config import ActiveBgpConfig, Fault
 from speaker.controlplane.bgp.native import NativeBackend
@@ -136,7 +137,15 @@ class BgpController:
             nursery.start_soon(self._other_nodes.run)
             nursery.start_soon(self._new_pods.run)
 
-    async def close(self) -> None:
+    @property
+    def keeps_routes_after_stop(self) -> bool:
+        return bool(find_peers_that_keep_routes(self._peers, self._node))
+
+    async def close(self, *, is_reboot: bool = False) -> None:
+        """End the sessions.  In a reboot, routers drop the routes despite graceful restart."""
+        if is_reboot:
+            leaving = dataclasses.replace(self._node, leaving=True)
+            self.backend.apply(self._peers, self.routes.by_peer, leaving)
         await self.backend.close()
 
     @property

@@ -141,6 +141,10 @@ class Watches:
         return tuple(kind.plural for kind, mirror, _ in self._list_kinds_for_plan() if not mirror.synced)
 
     @property
+    def is_current(self) -> bool:
+        return all(mirror.connected for _, mirror, _ in self._list_kinds_for_plan())
+
+    @property
     def bgp_synced(self) -> bool:
         """True after the objects of each kind that routes depend on have been read.
 

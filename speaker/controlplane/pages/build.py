@@ -235,13 +235,15 @@ class Snapshot:
         group, candidates = self._plan.grouped.groups[vip.group], self._plan.find_candidates(vip)
         # A VIP that the data plane has not reported yet has no owner, and all counters are 0.
         state = self._states.get(vip.address) or VipStatus(vip.address, None, False, (), False, 0, 0, 0)
+        fields = asdict(state)
+        del fields["verdicts"]
         report = SpeakerVip(
             services=vip.services,
             # Empty if the controller has chosen no node, so that a hash alone elects the owner.
             tiers=tuple(map(len, candidates.tiers)) if candidates.placed_on else (),
             has_interface=self._dataplane.availability.has_interface(self._node, group.network_id),
             wanted_interfaces=group.interfaces or (),
-            **asdict(state),
+            **fields,
         )
         weights = next(filter(None, map(self._find_weights, vip.services)), ())
         if view not in ("all", "own"):
@@ -323,6 +325,7 @@ def find_shares(weights: NodeWeights) -> dict[str, float]:
 def _describe_member(member: MemberStatus, bypassed_nodes: Container[str] = ()) -> SpeakerMember:
     fields = asdict(member)
     del fields["stopping"], fields["bid"]  # only BGP failover reads them, and its result is in the sessions
+    del fields["crashed"], fields["obeys_verdicts"]
     # `yields`: the node works, but owns none of the VIPs that the controller has placed on it.
     return SpeakerMember(**fields, yields=member.name in bypassed_nodes and (member.reachable or member.away))
 

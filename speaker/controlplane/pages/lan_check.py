@@ -30,7 +30,15 @@ from crier.kube.errors import ApiError
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service
 from crier.kube.resources import SERVICES
-from crier.net.lan_client import USUAL_TTL, AddressQuery, SynSender, hardware_address
+from crier.net.lan_client import (
+    SERVE_HERE_TTL,
+    USUAL_TTL,
+    AddressQuery,
+    Syn,
+    SynSender,
+    hardware_address,
+    own_address,
+)
 from crier.net.neighbors import read_neighbor
 from crier.ops.http.server import Queried, Response
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
@@ -44,8 +52,6 @@ MAX_RESOLVED: Final = 4
 """Of more addresses, only those that the kernel does not know get a request.  A switch may limit ARP."""
 RESOLVE_TIMEOUT: Final = 0.3
 SYN_TIMEOUT: Final = 1.0
-SERVE_HERE_TTL: Final = 9
-"""With `--balance`, nodes pass new connections on to each other, but not a SYN with this TTL."""
 
 JudgeMove: TypeAlias = Callable[[str, str], Awaitable[Verdict]]
 """Tests a Service's move to another node."""
@@ -186,10 +192,11 @@ async def connect(
     Each target gets `syns` SYNs.  If the interface cannot be used, the targets return unchanged, with no SYN
     counted as sent.
     """
-    with suppress(OSError), closing(SynSender(interface, ip_address(address))) as sender:
+    vip = ip_address(address)
+    with suppress(OSError), closing(SynSender(interface, own_address(interface, vip))) as sender:
         macs = await _find_macs(interface, set(hops.values()))
         sent = [target for target, hop in hops.items() if hop in macs] * syns
-        destinations = [(macs[hops[target]], target.port) for target in sent]
+        destinations = [Syn(macs[hops[target]], vip.packed, target.port) for target in sent]
         replies = await sender.send(destinations, hardware_address(interface), timeout, ttl)
         # `place` is the index of the SYN in `destinations`, and so in `sent`.
         outcomes = Counter((sent[reply.place], reply.accepted) for reply in replies)
@@ -205,19 +212,19 @@ async def connect(
     return list(hops)
 
 
-async def _find_macs(interface: str, addresses: Collection[str]) -> dict[str, str]:
+async def _find_macs(interface: str, addresses: Collection[str]) -> dict[str, bytes]:
     """Resolve the addresses by ARP or NDP.  Those that get no reply are missing in the result."""
-    macs: dict[str, str] = {}
+    macs: dict[str, bytes] = {}
     if len(addresses) > MAX_RESOLVED:
         known = {address: read_neighbor(interface, ip_address(address).packed).mac for address in addresses}
-        macs = {address: mac.hex(":") for address, mac in known.items() if mac}
+        macs = {address: mac for address, mac in known.items() if mac}
 
     async def resolve(address: str) -> None:
         with suppress(OSError), closing(AddressQuery(interface, ip_address(address))) as query:
             for _ in range(RESOLVE_ATTEMPTS):
                 query.send()
                 with trio.move_on_after(RESOLVE_TIMEOUT):
-                    macs[address] = await query.receive()
+                    macs[address] = bytes.fromhex((await query.receive()).replace(":", ""))
                     return
 
     async with trio.open_nursery() as nursery:

@@ -67,6 +67,14 @@ def not_announced(service: Service, why: str) -> Event:
     return Event(_about(service), "Warning", "notAnnounced", text, {WHY: why})
 
 
+def node_fails_tests(service: Service, node: str, successor: str) -> Event:
+    """Return the event which says that a Service fails through a node.  `successor`: "" if its VIP stays."""
+    result = f"but work through {successor}, so the address leaves {node}"
+    if not successor:
+        result = "too, so the Service may be at fault, and the address stays for ten minutes"
+    return Event(_about(service), "Warning", "NodeFailsTests", f"test SYNs fail through {node}, {result}")
+
+
 def kube_proxy(node: str, problem: str) -> Event:
     """Return the event for a change of a node's kube-proxy.  `problem`: "" if it works again."""
     about = Reference("v1", "Node", "", node, node)

@@ -18,6 +18,7 @@ from crier.kube.model.timestamps import format_time
 from speaker.controlplane.l2.announced_services import Assigned
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.ipc.availability import STAND_IN_ENDED, Availability
+from speaker.ipc.verdicts import FAILS_TESTS
 
 
 def describe_takeover(
@@ -40,7 +41,11 @@ def describe_takeover(
     why = change.why
     if former in members and not availability.is_reachable(former) and former not in availability.away:
         why = why if why.startswith(STAND_IN_ENDED) else f"{OWNER_FAILED} {former}"
-    elif former and (obstacle := _explain_obstacle(planned, plan, availability)):
+    elif (
+        former
+        and not why.endswith(FAILS_TESTS)
+        and (obstacle := _explain_obstacle(planned, plan, availability))
+    ):
         why = f"{former}: {obstacle}"
     if former in plan.cordoned:
         why += "; that node was cordoned or shut down"

@@ -30,7 +30,7 @@ from typing import Final
 from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets
-from speaker.dataplane.ownership import machine
+from speaker.dataplane.ownership import machine, verdicts
 from speaker.dataplane.ownership.conflicts import PROBES
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, SendRecord, StopGratuitous
@@ -51,10 +51,11 @@ from speaker.dataplane.ownership.state import (
     Trigger,
     VipState,
 )
-from speaker.dataplane.ownership.timers import AT_ONCE, LONG_AGO, NEVER, WorkQueue
+from speaker.dataplane.ownership.timers import AT_ONCE, LONG_AGO, NEVER, TimerQueue, WorkQueue
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.messages import Vip
+from speaker.ipc.verdicts import NodeVerdict
 from speaker.settings import ConflictPolicy
 
 BATCH_SIZE: Final = 32
@@ -106,6 +107,7 @@ class Ownership:
         """The VIPs whose new entries are not applied yet; () removes a VIP."""
         self._unannounced: WorkQueue[Series] = WorkQueue()
         """The VIPs whose gratuitous ARP must start again or, while they are muted, stop."""
+        self._verdict_timers = TimerQueue()
         self.unreported_vips: set[str] = set()
         """The VIPs whose state may have changed.  The report to the control plane empties this set."""
 
@@ -268,6 +270,21 @@ class Ownership:
             or self._election.is_witness(vip.entry)
         )
 
+    def handle_verdicts(self, news: Iterable[NodeVerdict], now: float) -> list[Effect]:
+        """Obey what this speaker or a peer has found out about some VIPs."""
+        for verdict in news:
+            if (vip := self._vips.get(verdict.address)) is not None:
+                verdicts.store(vip, verdict, now)
+                self._review_verdicts(vip, now)
+        return self._decide_batch(now)
+
+    def _review_verdicts(self, vip: VipState, now: float) -> None:
+        """Drop a VIP's expired verdicts, and queue a decision with the others."""
+        vip.verdicts = tuple((verdict, until) for verdict, until in vip.verdicts if now < until)
+        if vip.verdicts:
+            self._verdict_timers.set(vip.address, min(until for _, until in vip.verdicts))
+        self._decide_later([vip.address], Cause(verdicts.explain_move(vip) or "the results of tests changed"))
+
     def update_node_addresses(self, addresses: Mapping[str, str], now: float) -> list[Effect]:
         """Apply the addresses that this node has itself, each with its interface.
 
@@ -382,6 +399,8 @@ class Ownership:
                 else f"no other member was reached within {self._join_timeout:g} s"
             )
             return self._join(now, why)
+        for address in self._verdict_timers.pop_due(now, BATCH_SIZE):
+            self._review_verdicts(self._vips[address], now)
         effects = self._decide_batch(now)
         for address, reason in self._context.timers.pop_due(now, BATCH_SIZE):
             self._handle(self._vips[address], reason, now, effects)
@@ -402,7 +421,7 @@ class Ownership:
         """Return the time at which to call `tick`: `NEVER` if there is nothing to do."""
         if self.has_queued_work or self._unannounced:
             return AT_ONCE
-        first = self._context.next_deadline()
+        first = min(self._context.next_deadline(), self._verdict_timers.next_deadline())
         return first if self.has_joined else min(first, self._may_respond_at)
 
     # ----------------------------------------------------------------------------------------- results
@@ -593,6 +612,7 @@ class Ownership:
         may_be_foreign = isinstance(vip.phase, Probing | InUse)
         machine.remove(self._context, vip, now, effects)
         del self._vips[vip.address]
+        self._verdict_timers.drop(vip.address)
         if vip.record is not None:
             # If the VIP returns, a record that starts at version 1 would lose against the peers' records.
             self._unknown_vip_records.put(vip.address, vip.record.next_without_owner(), now)

@@ -39,6 +39,7 @@ from msgspec import Struct
 from crier.election.owner import find_owner, find_responding_candidate
 from crier.ops.text import short_list
 from speaker.dataplane.l2.links import Interfaces
+from speaker.dataplane.ownership import verdicts
 from speaker.dataplane.ownership.lan_activity import LanActivity
 from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME, NodeHistory, is_on_lan
 from speaker.dataplane.ownership.provisional import ProvisionalTakeovers
@@ -49,6 +50,7 @@ from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.availability import STAND_IN_ENDED, Serving
 from speaker.ipc.connectivity import Connectivity, Side, find_majority
 from speaker.ipc.messages import Vip
+from speaker.ipc.verdicts import Outcome
 
 WITNESSES: Final = 10
 """Number of running candidates that look after a VIP: they test its ARP replies, and remind the speaker that
@@ -315,7 +317,12 @@ class OwnerElection:
         Normally the owner in the record keeps the VIP.  The placed node replaces it in two cases: the
         placement has changed since the takeover, or this node's takeover is only provisional.
         """
-        vip = state.entry
+        vip, verdict = state.entry, state.verdict_on_owner
+        if verdict and (successor := verdicts.find_successor(state)) and self.can_respond(successor, vip):
+            return successor
+        peers = self.peers
+        if verdict and verdict.outcome is Outcome.SERVES and verdict.node in peers.crashed:
+            peers = replace(peers, hung=peers.hung - {verdict.node})
         owner = state.record.node if state.record is not None else None
         has_new_placement = vip.placement != state.placement_at_takeover
         # Of two nodes, neither ever has a majority, and each takes the other for the one that flaps.
@@ -324,7 +331,7 @@ class OwnerElection:
         prefer_first = vip.placement == vip.candidates[0] and (has_new_placement or is_provisional)
         # The owner also loses the VIP if it cannot serve it, or if a node of a better tier can.
         return find_owner(
-            self.peers,
+            peers,
             vip.candidates,
             vip.network_id,
             vip.tiers,

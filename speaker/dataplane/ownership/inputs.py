@@ -43,6 +43,7 @@ from speaker.dataplane.ownership.state import (
     VipState,
     Waiting,
 )
+from speaker.dataplane.ownership.verdicts import explain_move
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
 
@@ -72,7 +73,7 @@ class Inputs:
             case Overdue():
                 return Cause(f"{vip.owner} does not answer")
             case HandoverOffer(speaker, record) if record == vip.record:
-                return Cause(f"{speaker} hands it over", Trigger.OFFER)
+                return Cause(explain_move(vip) or f"{speaker} hands it over", Trigger.OFFER)
             case HandoverOffer(speaker):  # the offer is out of date, and to start would cause a split brain
                 return Cause(f"{speaker} keeps it")
             case NextQuery():

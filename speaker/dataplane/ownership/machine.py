@@ -24,7 +24,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from speaker.dataplane.l2.gratuitous import Series
-from speaker.dataplane.ownership import legacy_speakers
+from speaker.dataplane.ownership import legacy_speakers, verdicts
 from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL, find_first_probe_delay
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.decision import Decision, Facts, Result, collect_facts, decide
@@ -76,6 +76,8 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     was_owned, returned_peers = isinstance(vip.phase, Owned), cause.returned
     # Services that share the address may differ in their candidate nodes; choose whose candidates count.
     vip.entry = election.choose_entry(vip.entries)
+    if vip.verdicts:
+        vip.entry = verdicts.rank_candidates(vip, vip.entry)
     for _ in range(MAX_STEPS):
         # `decide` assumes that all speakers keep records, so correct its input and output for legacy ones.
         facts = legacy_speakers.adapt_facts(election, vip, collect_facts(context, vip, now), now)

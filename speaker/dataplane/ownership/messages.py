@@ -19,11 +19,13 @@ import msgspec
 from speaker.dataplane.ownership.record import MAX_RECORDS, RecordGroup
 from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS
 from speaker.dataplane.peers.metadata import AwayNode
+from speaker.ipc.verdicts import NodeVerdict
 
 MAX_ADDRESSES: Final = 64
 """Largest number of VIPs in one message, so that it fits into a datagram."""
 MAX_RECORDS_PER_DATAGRAM: Final = 32
 """Lower than `MAX_ADDRESSES`, because records also contain names."""
+MAX_VERDICTS_PER_DATAGRAM: Final = 8
 MAX_SIZE: Final = 32 * MAX_RECORDS
 """Largest size of the records of a push/pull in bytes.  Other messages have at most `MAX_DATAGRAM`."""
 MAX_DATAGRAM: Final = 32 * 1024
@@ -107,6 +109,12 @@ class VipCacheIsStale(msgspec.Struct, frozen=True, array_like=True, tag=8):
     address: Annotated[bytes, msgspec.Meta(min_length=4, max_length=16)]
 
 
+class Verdicts(msgspec.Struct, frozen=True, array_like=True, tag=9):
+    """Carries what the sender has found out about VIPs on some nodes.  Earlier releases ignore it."""
+
+    verdicts: Annotated[tuple[NodeVerdict, ...], msgspec.Meta(max_length=MAX_VERDICTS_PER_DATAGRAM)]
+
+
 PeerMessage: TypeAlias = (
     OwnershipQuery
     | OwnershipReply
@@ -116,6 +124,7 @@ PeerMessage: TypeAlias = (
     | VipRepliesMissing
     | VipRepliesArrive
     | VipCacheIsStale
+    | Verdicts
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -36,6 +36,7 @@ from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS
 from speaker.dataplane.peers.metadata import AwayNode
 from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.view import Peers
+from speaker.ipc.verdicts import NodeVerdict
 
 REPLY_TIMEOUT: Final = 1.0
 """Seconds after an ownership query in which its reply is accepted."""
@@ -107,6 +108,8 @@ class PeerProtocol:
                 return self._handle_query(message, now)
             case messages.OwnershipReply():
                 return self._handle_reply(message, now)
+            case messages.Verdicts(verdicts):
+                return self._ownership.handle_verdicts(verdicts, now)
             # A peer has found that this away node's VIPs get no ARP replies, so the node loses them.
             case messages.AwayNodeUnreachable(owner):
                 self._peers.mark_failed(owner)
@@ -236,6 +239,15 @@ class PeerProtocol:
         number = self._rng.getrandbits(63)
         self._queries[number] = _SentQuery(speaker, addresses, now)
         return _send([speaker], messages.OwnershipQuery(number, self._me, addresses, wants_to_start))
+
+    def publish_verdicts(
+        self, verdicts: Iterable[NodeVerdict], clock: Callable[[], float]
+    ) -> Iterator[list[Effect]]:
+        """Send this speaker's verdicts to all peers, and obey them, one datagram at a time."""
+        left = iter(verdicts)
+        while part := tuple(islice(left, messages.MAX_VERDICTS_PER_DATAGRAM)):
+            yield [_send(sorted(self._peers.view.record_keepers), messages.Verdicts(part))]
+            yield self._ownership.handle_verdicts(part, clock())
 
     def fail_away_node(self, owner: str) -> list[Effect]:
         """Make all speakers treat an away node as failed, because its VIPs are not reachable on the LAN."""

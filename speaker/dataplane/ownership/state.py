@@ -23,6 +23,7 @@ from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.timers import LONG_AGO
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import Vip
+from speaker.ipc.verdicts import NodeVerdict
 
 
 class Idle(Struct, frozen=True):
@@ -211,6 +212,14 @@ class VipState:
     claimed_at: float = LONG_AGO
     """When that host used it."""
     phase: Phase = IDLE
+    verdicts: tuple[tuple[NodeVerdict, float], ...] = ()
+    """What speakers have found out about the VIP on some nodes, each with the time at which it expires."""
+
+    @property
+    def verdict_on_owner(self) -> NodeVerdict | None:
+        if not self.verdicts or self.record is None:
+            return None
+        return next((each for each, _ in self.verdicts if each.node == self.record.node), None)
 
     def set_record(self, record: Record) -> None:
         """Replace the record, and note the placement if the owner changes."""

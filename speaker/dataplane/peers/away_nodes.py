@@ -16,8 +16,12 @@ All other parts of the speaker use the three further results of these pings:
 
 - A node is *in a hiccup* during the first `--hiccup-time` of a silence.  Only reversible steps may follow.
 - It is *down* if its gossip address has not replied in that time.  Then its pods may leave their Services.
-- An away node is *hung* if its speaker has not announced its stop, and is not back after `HUNG_TIME`.  Its
+- An away node is *hung* if its speaker has vanished, but its gossip port has been open for `HUNG_TIME`.  Its
   pods may stand still, too, so its traffic goes to pods on other nodes where there are any.
+
+If the port is silent, a firewall blocks gossip, and the node keeps everything.  If it is closed, the speaker
+has *crashed*, perhaps with all pods.  Test SYNs decide that for each VIP.  For all other traffic, the node
+counts as hung only if a move resets no connection.
 
 Each node has one state:
 
@@ -47,7 +51,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from speaker.dataplane.peers.peer import Peer
-from speaker.dataplane.peers.pinger import FIRST_PINGS, MAX_LOST_PINGS, Pinger, PingTimes, Target
+from speaker.dataplane.peers.pinger import FIRST_PINGS, MAX_LOST_PINGS, Pinger, PingReply, PingTimes, Target
 from speaker.dataplane.peers.silences import SilenceLog
 from speaker.dataplane.peers.takeover_wait import LAST_TEST_TIME, Hiccup, HiccupClock, TakeoverWait
 from speaker.ipc.connectivity import Connectivity
@@ -107,6 +111,8 @@ class _Node(Struct):
     """When it has last entered `LOST`."""
     was_lost_suddenly: bool = False
     """True if this speaker has seen the node's speaker vanish without an announcement."""
+    had_persistence: bool = False
+    """True if a takeover would have reset no connection then."""
 
     @property
     def has_left(self) -> bool:
@@ -139,6 +145,7 @@ class AwayNodes:
         self._down_until: dict[str, float] = {}
         """Infinity while a node that is down is silent."""
         self.hung: frozenset[str] = frozenset()
+        self.crashed: frozenset[str] = frozenset()
         self.silences = SilenceLog(me)
         self._side: Connectivity | None = None
         """The result of `_count_side`, during one call of `update` or `tick`."""
@@ -315,10 +322,17 @@ class AwayNodes:
             pinger.has_stand_in = True
             pinger.due_at = min(pinger.due_at, now + self.times.interval)
 
-    def handle_reply(self, target: Target, interface: str) -> None:
+    def handle_reply(self, target: Target, interface: str, reply: PingReply = PingReply.ECHO) -> None:
         """Note that a node has replied to a ping on a local interface."""
         for pinger in self._pingers.values():
-            pinger.handle_reply(target, interface)
+            pinger.handle_reply(target, interface, reply)
+
+    def take_port_test(self, name: str, now: float) -> bool:
+        """Return whether this ping should find out why a node's speaker has vanished."""
+        node = self._nodes[name]
+        return (
+            node.state is _State.AWAY and node.was_lost_suddenly and self._pingers[name].take_port_test(now)
+        )
 
     def mark_failed(self, name: str) -> None:
         """Let an away node lose its VIPs, although it may still work.
@@ -407,8 +421,11 @@ class AwayNodes:
         """
         if node.state in (_State.RUNNING, _State.SUSPECTED):
             node.lost_at, node.was_lost_suddenly = now, True
+            node.had_persistence = not self._wait.select_without_persistence({node.name})
             self._ping_peer(node, _State.LOST, now)
-            self.silences.begin(node.name, self._pingers[node.name].heard_at)
+            pinger = self._pingers[node.name]
+            pinger.port_reply, pinger.port_tested_at = None, -inf
+            self.silences.begin(node.name, pinger.heard_at)
         if node.peer is not None and node.peer.has_announced_stop:
             node.was_lost_suddenly = False
             self.silences.excuse(node.name)
@@ -432,7 +449,7 @@ class AwayNodes:
             if node.state in (_State.AWAY, _State.FAILED, _State.UNKNOWN) and name in self._pingers:
                 self._check_whether_down(node, pinger, now)
         self._down_until = {name: until for name, until in self._down_until.items() if now < until}
-        self.hung = self._find_hung(now)
+        self._judge_vanished_speakers(now)
 
     def _time_silence(self, node: _Node, pinger: Pinger, now: float) -> None:
         """Note the start or the end of a silence.  At its start, decide once whether the takeover waits."""
@@ -507,14 +524,21 @@ class AwayNodes:
         if self._down_until.get(node.name) == inf:
             self._down_until[node.name] = now + self._wait.seconds if node.clock.is_shared else now
 
-    def _find_hung(self, now: float) -> frozenset[str]:
-        away = (self._nodes[name] for name in self._names[_State.AWAY])
-        vanished = [node for node in away if node.was_lost_suddenly]
-        # If most speakers seem to hang, a firewall has rather blocked gossip, and they all still respond.
-        if len(vanished) > len(self._running_speakers):
-            return frozenset()
-        lost_before = now - max(HUNG_TIME, self._wait.seconds)
-        return frozenset(node.name for node in vanished if node.lost_at <= lost_before)
+    def _judge_vanished_speakers(self, now: float) -> None:
+        away = self._names[_State.AWAY]
+        replies = {
+            name: self._pingers[name].port_reply for name in away if self._nodes[name].was_lost_suddenly
+        }
+        self.crashed = frozenset(name for name, reply in replies.items() if reply is PingReply.PORT_CLOSED)
+        suspects = {name for name, reply in replies.items() if reply is PingReply.PORT_OPEN}
+        suspects |= {name for name in self.crashed if self._nodes[name].had_persistence}
+        # If most speakers seem to hang, a firewall rather rejects gossip, or drops only its UDP packets.
+        if len(suspects) > len(self._running_speakers):
+            suspects.clear()
+        tested_before = now - max(HUNG_TIME, self._wait.seconds)
+        self.hung = frozenset(
+            name for name in suspects if self._pingers[name].port_tested_at <= tested_before
+        )
 
     def _enter(self, node: _Node, state: _State) -> None:
         """Change the state of a node, and the indexes with it."""

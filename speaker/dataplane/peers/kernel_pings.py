@@ -23,13 +23,17 @@ from typing import Final
 from crier.net.tcp_check import make_half_open
 from memberlist.driver.host_pings import PingSocket, Received
 from memberlist.driver.sockets import tcp_socket
-from speaker.dataplane.peers.pinger import FIRST_PINGS, ROUTED, Target
+from speaker.dataplane.peers.pinger import FIRST_PINGS, ROUTED, PingReply, Target
 
 _SYN_INTERVAL: Final = 0.003
 """Shortest time in seconds between two SYNs.  Each costs a socket, which would slow a failover of 10 ms."""
 _MAX_READS: Final = 16
 """Largest number of ICMP packets that are read from one address between two pings."""
-_REPLIED: Final = (0, errno.EISCONN, errno.ECONNREFUSED)
+_REPLIES: Final = {
+    0: PingReply.PORT_OPEN,
+    errno.EISCONN: PingReply.PORT_OPEN,
+    errno.ECONNREFUSED: PingReply.PORT_CLOSED,
+}
 """The results of `connect` after a SYN-ACK or a reset."""
 
 
@@ -56,11 +60,11 @@ class _Path:
         self._syns: deque[socket.socket] = deque()
         """The connection attempts without a reply, the oldest first."""
 
-    def ping(self) -> None:
+    def ping(self, *, tests_port: bool) -> None:
         """Send one ping.  Raises OSError."""
         self._keep_on_link(self._echo.socket)
         self._echo.ping()
-        if self._is_echo_unanswered and (now := time.monotonic()) >= self._next_syn_at:
+        if (tests_port or self._is_echo_unanswered) and (now := time.monotonic()) >= self._next_syn_at:
             self._next_syn_at = now + _SYN_INTERVAL
             self._close_syns(keep=FIRST_PINGS - 1)
             self._syns.append(syn := tcp_socket(self._to))
@@ -74,18 +78,19 @@ class _Path:
         if self._device:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, self._device)
 
-    def take_reply(self) -> bool:
-        """Return whether a reply has arrived since the last call."""
-        has_replied = False
+    def take_reply(self) -> PingReply | None:
+        """Return the most telling reply since the last call."""
+        echo = None
         for _ in range(_MAX_READS):
             if not self._echo.readable.poll(0):
                 break
             if self._echo.read() is Received.ECHO_REPLY:
-                has_replied, self._is_echo_unanswered = True, False
+                echo, self._is_echo_unanswered = PingReply.ECHO, False
         # A repeated `connect` returns the state of the attempt.
-        if has_replied := has_replied or any(syn.connect_ex(self._to) in _REPLIED for syn in self._syns):
+        port_replies = (_REPLIES.get(syn.connect_ex(self._to)) for syn in self._syns)
+        if reply := next(filter(None, port_replies), echo):
             self._close_syns()
-        return has_replied
+        return reply
 
     def _close_syns(self, keep: int = 0) -> None:
         while len(self._syns) > keep:
@@ -102,16 +107,16 @@ class KernelPings:
     def __init__(self) -> None:
         self._paths: dict[tuple[Target, str], _Path] = {}
 
-    def send(self, target: Target, interface: str, port: int) -> None:
+    def send(self, target: Target, interface: str, port: int, *, tests_port: bool = False) -> None:
         """Ping an address on an interface's LAN, or `ROUTED`.  A ping that cannot be sent counts as lost."""
         with suppress(OSError):
             if (target, interface) not in self._paths:
                 self._paths[target, interface] = _Path(target, interface, port)
-            self._paths[target, interface].ping()
+            self._paths[target, interface].ping(tests_port=tests_port)
 
-    def take_replies(self) -> Iterator[tuple[Target, str]]:
+    def take_replies(self) -> Iterator[tuple[Target, str, PingReply]]:
         """Yield each target that has replied since the last call, with the interface."""
-        return (key for key, path in self._paths.items() if path.take_reply())
+        return ((*key, reply) for key, path in self._paths.items() if (reply := path.take_reply()))
 
     def keep_only(self, addresses: AbstractSet[bytes]) -> None:
         """Close the sockets of all other addresses."""

@@ -76,6 +76,8 @@ class Ability(enum.IntFlag):
     """
     KUBE_PROXY_FAILED = 2048
     """`LACKS_KUBE_PROXY` is the result of several tests, and no short interruption."""
+    OBEYS_VERDICTS = 4096
+    """Its election obeys what peers have found out about a VIP (`ownership.verdicts`)."""
 
 
 ABILITIES: Final = (
@@ -84,6 +86,7 @@ ABILITIES: Final = (
     | Ability.ALL_KEY_FORMS
     | Ability.READS_NODE_FACTS
     | Ability.KEEPS_RECORDS
+    | Ability.OBEYS_VERDICTS
 )
 """The abilities that every speaker of this version has.  `own_state.py` adds the flags about kube-proxy and
 the BPF program, which depend on the node's present state.

@@ -8,6 +8,8 @@ node's address in Kubernetes, so its reply shows that other nodes can reach the 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import Enum, auto
+from math import inf
 from typing import Final, NamedTuple
 
 from msgspec import Struct, field
@@ -18,8 +20,17 @@ MAX_LOST_PINGS: Final = 6
 """Number of lost pings in a row after which a node that has replied before counts as dead.  If the LAN
 loses 3 % of the frames, this happens to a working node once in eight days without its speaker.
 """
+PORT_TEST_INTERVAL: Final = 0.5
 ROUTED: Final = ""
 """Stands for the interface of a ping that follows the routing table."""
+
+
+class PingReply(Enum):
+    """How a node has replied: to ICMP, or to a SYN for its gossip port."""
+
+    ECHO = auto()
+    PORT_OPEN = auto()
+    PORT_CLOSED = auto()
 
 
 class PingTimes(Struct, frozen=True):
@@ -72,18 +83,29 @@ class Pinger(Struct):
     """
     has_stand_in: bool = False
     """True if this speaker stands in for the node's speaker."""
+    port_reply: PingReply | None = None
+    """The first reply to `take_port_test`.  A port that opens later belongs to a new speaker."""
+    port_tested_at: float = -inf
 
     @classmethod
     def start(cls, targets: tuple[Target, ...], gossip_address: bytes, now: float) -> Pinger:
         return cls(targets, gossip_address, due_at=now, heard_at=now, reached_at=now)
 
-    def handle_reply(self, target: Target, interface: str) -> None:
+    def handle_reply(self, target: Target, interface: str, reply: PingReply) -> None:
         """Note a reply on a local interface, if it comes from this node."""
         is_on_lan = target in self.targets
         if is_on_lan:
             self.replies.setdefault(interface, {})[target.mac] = self.pings
         if target.address == self.gossip_address or (is_on_lan and not self.gossip_address):
             self.last_gossip_reply = self.pings
+            if reply is not PingReply.ECHO and self.port_tested_at > -inf:
+                self.port_reply = self.port_reply or reply
+
+    def take_port_test(self, now: float) -> bool:
+        """Return whether the next ping should find out if the gossip port is open."""
+        if is_due := self.port_reply is None and now >= self.port_tested_at + PORT_TEST_INTERVAL:
+            self.port_tested_at = now
+        return is_due
 
     def count_ping(self, now: float) -> None:
         """Note the result of the last ping, and that the next one leaves."""

@@ -47,7 +47,11 @@ class TakeoverWait:
         """
         if not self.is_enabled:
             return frozenset()
-        if seems_cut_off or self._me not in self.with_persistence:
+        return peers - {self._me} if seems_cut_off else self.select_without_persistence(peers)
+
+    def select_without_persistence(self, peers: AbstractSet[str]) -> AbstractSet[str]:
+        """Return the peers for which a takeover between them and this node resets connections."""
+        if self._me not in self.with_persistence:
             return peers - {self._me}
         return (peers - self.with_persistence) | (peers & self.peers_without_path)
 

@@ -51,6 +51,8 @@ class PingNode(NamedTuple):
     interface: str
     port: int
     """The node's gossip port."""
+    tests_port: bool = False
+    """True: send a SYN to that port, even if the node replies to ICMP."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,10 +177,11 @@ class Peers:
             or self.away_nodes.in_hiccup != self.view.in_hiccup
             or self.away_nodes.down != self.view.down
             or self.away_nodes.hung != self.view.hung
+            or self.away_nodes.crashed != self.view.crashed
         )
-        return [ping for name, targets in due.items() for ping in self._plan_pings(name, targets)]
+        return [ping for name, targets in due.items() for ping in self._plan_pings(name, targets, now)]
 
-    def _plan_pings(self, name: str, targets: Iterable[Target]) -> list[PingNode]:
+    def _plan_pings(self, name: str, targets: Iterable[Target], now: float) -> list[PingNode]:
         """Return a ping for each address that a node has on one of this node's LANs, or uses for gossip."""
         member = self._members.get(name) or self._members.get(self._me)
         port = member.port if member else 0
@@ -186,6 +189,8 @@ class Peers:
         gossip_address = self.away_nodes.find_gossip_address(name)
         if gossip_address and all(ping.target.address != gossip_address for ping in pings):
             pings.append(PingNode(Target(gossip_address, b""), ROUTED, port))
+        if self.away_nodes.take_port_test(name, now):
+            return [ping._replace(tests_port=ping.target.address == gossip_address) for ping in pings]
         return pings
 
     def _plan_pings_on_lans(self, targets: Iterable[Target], port: int) -> list[PingNode]:
@@ -365,6 +370,7 @@ class Peers:
             own_link_hiccups=self.own_link_hiccups,
             flapping=self.flapping.names,
             hung=self.away_nodes.hung,
+            crashed=self.away_nodes.crashed,
         )
 
 

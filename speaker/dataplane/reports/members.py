@@ -14,6 +14,7 @@ import msgspec
 from memberlist import Node, State
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
+from speaker.dataplane.peers.peer import Peer
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.messages import MemberStatus
 
@@ -24,6 +25,7 @@ class _Described(NamedTuple):
     node: Node
     status: MemberStatus
     macs: tuple[bytes, ...]
+    macs_by_address: dict[bytes, bytes]
 
 
 class MemberReport:
@@ -42,7 +44,10 @@ class MemberReport:
             described = old_cache.get(name)
             if described is None or described.node is not node or name == self._me:
                 metadata = own if name == self._me else member_metadata.decode_or_default(node.meta)
-                described = _Described(node, _describe(node, metadata), metadata.macs)
+                by_address = {
+                    address: mac for address, mac in Peer.of(node).targets if len(address) in (4, 16)
+                }
+                described = _Described(node, _describe(node, metadata), metadata.macs, by_address)
             self._cache[name] = described
         statuses = {name: described.status for name, described in self._cache.items()}
         # A node is away if it works while its speaker is down.  Gossip may have forgotten such a speaker, or
@@ -61,12 +66,17 @@ class MemberReport:
                 in_hiccup=name in peers.in_hiccup,
                 down=name in peers.down,
                 hung=name in peers.hung,
+                crashed=name in peers.crashed,
                 flapping=name in peers.flapping,
                 lacks_kube_proxy=name in peers.without_kube_proxy,
                 kube_proxy_failed=name in peers.kube_proxy_failed,  # the lack is no short interruption
             )
         members = tuple(statuses[name] for name in sorted(statuses))
-        return members, {status.name: macs for _, status, macs in self._cache.values()}
+        return members, {each.status.name: each.macs for each in self._cache.values()}
+
+    @property
+    def macs_by_address(self) -> dict[str, dict[bytes, bytes]]:
+        return {each.status.name: each.macs_by_address for each in self._cache.values()}
 
 
 def _describe(node: Node, metadata: MemberMetadata) -> MemberStatus:
@@ -87,6 +97,7 @@ def _describe(node: Node, metadata: MemberMetadata) -> MemberStatus:
         # Whether it serves connections that other nodes pass on, and keeps connections when a VIP moves.
         balances=Ability.BALANCES in abilities,
         keeps=Ability.KEEPS_CONNECTIONS in abilities,
+        obeys_verdicts=Ability.OBEYS_VERDICTS in abilities,
         needs_annotations=is_member and is_older,
         # The networks in which its ARP replies get lost; in which it gets none either; and for which it lacks
         # the configured interfaces.

@@ -147,6 +147,7 @@ class VipReport:
             stand_in_for=vip.stand_in_for or "",
             announces=self._announced_services(vip),
             why=vip.phase.why if isinstance(vip.phase, Responding) else "",
+            verdicts=tuple(verdict for verdict, _ in vip.verdicts),
         )
 
     def _announced_services(self, vip: VipState) -> tuple[str, ...]:
@@ -266,8 +267,10 @@ class StatusReports:
         # `joined`: this speaker may respond for VIPs.  It may know all members earlier, while it waits for
         # its BPF program.
         complete = joined or self._own.knows_members
-        shutting_down = peers.list_shutting_down()
-        return Members(members, joined, complete, macs, problem, peers.connectivity, shutting_down)
+        shutting_down, by_address = peers.list_shutting_down(), self._member_report.macs_by_address
+        return Members(
+            members, joined, complete, macs, problem, peers.connectivity, shutting_down, by_address
+        )
 
     async def _addresses(self) -> NodeAddresses:
         addresses = (InterfaceAddress(address, name) for address, name in self._own.addresses.items())

@@ -124,7 +124,8 @@ class ClientWatch:
             return []
         vips = {address.packed for address in parse_valid_addresses(self._watched)}
         members = (member.address for member in self._context.dataplane.member_statuses)
-        nodes = {address.packed for address in parse_valid_addresses(members)}
+        listed = (each for node in self._context.cluster.nodes.objects.values() for each in node.internal_ips)
+        nodes = {address.packed for address in parse_valid_addresses({*members, *listed})}
         return [flow for flow in flows if flow.destination in vips and flow.source not in nodes]
 
     def _note(self, found: Iterable[Attempt]) -> None:

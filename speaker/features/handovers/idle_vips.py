@@ -43,7 +43,7 @@ class IdleVips:
                 self.has_seen_dnat |= bool(entry.status & conntrack.IPS_DST_NAT)
                 if entry.tcp_state not in _CLOSED_STATES or len(closed[vip]) >= MAX_CLOSED:
                     del closed[vip]
-                else:
+                elif entry.status & conntrack.IPS_ASSURED:  # a test SYN completes no handshake
                     closed[vip].add(hash((entry.id, entry.original)))
         except (OSError, BadNetlink, struct.error):  # for example without the capability NET_ADMIN
             closed = {}

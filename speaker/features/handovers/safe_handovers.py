@@ -122,9 +122,7 @@ def can_take_over(plan: L2Plan, planned: PlannedService, node: str, availability
     """Return whether a node could take a Service's VIPs now, by what gossip says about it."""
     # VIPs with the same L2Advertisements share a network ID, which identifies their LAN.
     network_id = plan.grouped.groups[planned.vips[0].group].network_id
-    return availability.can_respond(node, network_id) and bool(
-        availability.check_serving(node, network_id).can_serve
-    )
+    return availability.can_take_over(node, network_id)
 
 
 def can_take_back(

@@ -92,7 +92,7 @@ def test_a_kernel_replies_through_a_firewall_but_its_arp_replies_do_not_count(ad
         stack.callback(pings.keep_only, set())
 
         def ping_all():
-            replied.update(target.address for target, _ in pings.take_replies())
+            replied.update(target.address for target, *_ in pings.take_replies())
             for address in (c.ipv4, c.ipv6, b.ipv4, b.ipv6, "fe80::b"):
                 pings.send(Target(ip_to_bytes(address), b""), "eth0", PORT)
             return len(replied) >= 3

@@ -1,0 +1,129 @@
+"""Attaches the serving tests and the orders to the control plane, and reports the nodes that fail."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from crier.election.cluster_state import ClusterView
+from crier.inspect.lan_document import LanConnection
+from crier.inspect.move_tests import Tally
+from crier.inspect.speaker_documents import FailedTest, SpeakerDocument
+from crier.kube.model.node import Node
+from crier.net.lan_client import SERVE_HERE_TTL, USUAL_TTL
+from crier.ops import logs
+from crier.ops.clock import unix_time
+from crier.ops.metrics import Family, Reported
+from speaker.controlplane.feature import Context, Feature
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.status import events
+from speaker.features.serving.cases import Cases, Port, list_sharers
+from speaker.features.serving.orders import Orders
+from speaker.features.serving.syns import SYN_TIMEOUT, SynRounds
+from speaker.features.serving.tester import ROUND_INTERVAL, TRIAL_SYNS, Test, Tester
+from speaker.ipc.messages import PublishVerdicts
+from speaker.ipc.verdicts import NodeVerdict, Outcome
+
+log = logs.get(__name__)
+
+MAX_LISTED: Final = 64
+"""Largest number of a node's failing VIPs in `/status`."""
+
+
+class ServingTests(Feature):
+    """Sends the data plane verdicts about the VIPs of other nodes."""
+
+    def __init__(self, context: Context) -> None:
+        self._context, self._me = context, context.settings.node_name
+        self._plan = L2Plan()
+        self._nodes: Mapping[str, Node] = {}
+        self._cases: Cases | None = None
+        """None after a change of the cluster."""
+        self._orders = Orders(context.dataplane)
+        self._tester = Tester(self._me, context.settings.hiccup_time)
+        self._syns = SynRounds(context.dataplane, SERVE_HERE_TTL if context.settings.balance else USUAL_TTL)
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        self._syns.handle_members()
+        nursery.start_soon(self._run)
+
+    def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
+        if plan is not self._plan:
+            self._plan, self._nodes, self._cases = plan, view.nodes, None
+            self._orders.handle_plan(plan, view.nodes, trio.current_time())
+
+    def handle_members(self) -> None:
+        self._cases = None
+        self._syns.handle_members()
+
+    def handle_vip_statuses(self) -> None:
+        self._cases = None
+
+    def _read_cases(self) -> Cases:
+        self._cases = self._cases or Cases(self._plan, self._nodes, self._context.dataplane)
+        return self._cases
+
+    async def _run(self) -> None:
+        while True:
+            now = trio.current_time()
+            verdicts = await self._test(now) if self._context.settings.serving_tests else []
+            if self._context.cluster.is_current:
+                verdicts += self._orders.list_requests(now, unix_time())
+            verdicts += self._orders.list_consents(now)
+            if verdicts:
+                self._context.send(PublishVerdicts(tuple(verdicts)))
+            await trio.sleep_until(now + ROUND_INTERVAL)
+
+    async def _test(self, now: float) -> list[NodeVerdict]:
+        if not (tests := self._tester.plan_round(self._read_cases(), now)):
+            return []
+        results: dict[tuple[str, Port], Tally] = {}
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._test_own_node, tests, results)
+            results.update(await self._syns.send(tests))
+        verdicts = self._tester.judge_round(self._read_cases(), tests, results, now)
+        for verdict in verdicts:
+            self._report(verdict)
+        return verdicts
+
+    async def _test_own_node(self, tests: Iterable[Test], results: dict[tuple[str, Port], Tally]) -> None:
+        for port in (port for test in tests for node, port in test.syns if node == self._me):
+            target = [LanConnection(self._me, *port)]
+            services = (each.service for each in list_sharers(self._plan, port.address))
+            if service := next((each for each in services if port.number in each.tcp_ports), None):
+                for result in await self._context.connect_half_open(service, target, SYN_TIMEOUT, TRIAL_SYNS):
+                    results[self._me, port] = Tally.of(result)
+
+    def _report(self, verdict: NodeVerdict) -> None:
+        address, node, successor = verdict.address, verdict.node, verdict.successor
+        known = self._read_cases().failures.get((node, address))
+        if verdict.outcome is Outcome.RECOVERED:
+            log.info("node_passes_tests", vip=address, node=node)
+        elif verdict.outcome is Outcome.FAILS and (known is None or known.successor != successor):
+            log.warning("node_fails_tests", vip=address, node=node, to=successor)
+            for planned in list_sharers(self._plan, address):
+                self._context.record_event(events.node_fails_tests(planned.service, node, successor))
+
+    def _list_failing(self) -> list[tuple[str, list[str]]]:
+        """Return the nodes that fail this speaker's tests, each with the VIPs."""
+        by_node: dict[str, list[str]] = {}
+        for verdict in self._read_cases().failures.values():
+            if verdict.author == self._me:
+                by_node.setdefault(verdict.node, []).append(verdict.address)
+        return sorted(by_node.items())
+
+    def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
+        failed = tuple(FailedTest(node, tuple(vips[:MAX_LISTED])) for node, vips in self._list_failing())
+        return replace(document, failed_tests=failed)
+
+    def list_metrics(self) -> Iterator[Family]:
+        yield Reported(
+            "crier_speaker_failing_vips",
+            "VIPs that fail this speaker's test SYNs through a node, although they work through another one.",
+            "gauge",
+            lambda: [((node,), len(vips)) for node, vips in self._list_failing()],
+            ("failing_node",),
+        )

@@ -1,0 +1,84 @@
+"""Tells an owner that has lost the API server that a VIP must leave it.  Does no I/O.
+
+Only the owner starts a handover.  If a change in the API has ordered one, and the VIP has not moved after
+`OWNER_TIME`, the node that should get the VIP asks for it.  Only a change that has just arrived counts, which
+proves that this speaker's own view is current.
+
+A cordoned node may keep a VIP on purpose, because the move would reset connections.  So there the owner
+decides: it obeys only if the cordon is news to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from math import inf
+from typing import Final
+
+from msgspec.structs import replace
+
+from crier.election.moves import GroupMember, MoveReason, find_move
+from crier.kube.model.node import Node
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.features.serving.cases import list_sharers
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.sorted_vips import find_entries
+from speaker.ipc.verdicts import NodeVerdict, Outcome
+
+OWNER_TIME: Final = 2.0
+REQUEST_TIME: Final = 5
+"""Seconds for which a request is repeated, and for which each one counts."""
+
+
+class Orders:
+    """Watches whether the owners of VIPs obey the changes in the API."""
+
+    def __init__(self, dataplane: DataPlaneState) -> None:
+        self._dataplane, self._me = dataplane, dataplane.hello.node
+        self._plan = L2Plan()
+        self._nodes: Mapping[str, Node] = {}
+        self._due_at: dict[tuple[str, str], float] = {}
+        """By owner and address."""
+        self._knew_cordon_at = -inf
+
+    def handle_plan(self, plan: L2Plan, nodes: Mapping[str, Node], now: float) -> None:
+        before, self._plan, self._nodes = self._plan, plan, nodes
+        vips = plan.grouped.vips
+        if (plan.grouped.groups, plan.cordoned) == (before.grouped.groups, before.cordoned):
+            vips = tuple(vip for each in plan.list_changes(before) if each.after for vip in each.after.vips)
+        for vip in vips:
+            owner = self._find_owner(vip.address)
+            if owner and (owner in plan.cordoned or owner not in plan.find_candidates(vip)):
+                self._due_at.setdefault((owner, vip.address), now + OWNER_TIME)
+
+    def list_requests(self, now: float, unix_time: float) -> Iterator[NodeVerdict]:
+        """Yield a verdict for each VIP that this node should have got by now."""
+        self._due_at = {key: at for key, at in self._due_at.items() if now < at + REQUEST_TIME}
+        for (owner, address), due_at in self._due_at.items():
+            if now >= due_at and owner != self._me and owner == self._find_owner(address):
+                outcome, successor = self._find_order(owner, address, unix_time)
+                if successor == self._me:
+                    yield NodeVerdict(address, owner, outcome, self._me, REQUEST_TIME, successor)
+
+    def list_consents(self, now: float) -> Iterator[NodeVerdict]:
+        """Yield a verdict for each VIP that this node gives up, because a peer says that it is cordoned."""
+        if self._me not in self._nodes or self._nodes[self._me].cordoned:
+            self._knew_cordon_at = now
+        if now > self._knew_cordon_at + 2 * REQUEST_TIME:
+            for verdict in (each for status in self._dataplane.vip_statuses for each in status.verdicts):
+                if verdict.node == self._me and verdict.outcome is Outcome.CORDONED:
+                    yield replace(verdict, outcome=Outcome.MUST_LEAVE, author=self._me)
+
+    def _find_owner(self, address: str) -> str | None:
+        return next((each.owner for each in find_entries(self._dataplane.vip_statuses, address)), None)
+
+    def _find_order(self, owner: str, address: str, unix_time: float) -> tuple[Outcome, str]:
+        """Return why a VIP should leave its owner, and the node that should get it; "" if none should."""
+        vips, peers = list(self._plan.find_vips(address)), self._dataplane.availability
+        able = (name for vip in vips for name in vip.candidates if peers.can_take_over(name, vip.network_id))
+        if not any(owner in vip.candidates for vip in vips):
+            return Outcome.MUST_LEAVE, next(able, "")
+        group = [GroupMember(each.service, each.slices, None) for each in list_sharers(self._plan, address)]
+        move = find_move(owner, group, self._nodes, unix_time)
+        is_pinned = any(each.service.is_pinned_by_user for each in group)
+        targets = move.targets if move and move.reason is MoveReason.CORDON and not is_pinned else ()
+        return Outcome.CORDONED, next((name for name in able if name in targets), "")

@@ -1,0 +1,171 @@
+"""Decides which test SYNs this speaker sends, and which verdicts follow from the replies.  Does no I/O.
+
+    step      when                                  SYNs
+    sample    at rest, for one VIP after another    one, through the owner
+    sweep     the node is under suspicion           one for each port of all its VIPs
+    trial     one of these SYNs has failed          rounds of twelve, also through the alternatives
+
+A trial ends with the first round in which the node is no worse than the alternatives.  If it outlasts a
+hiccup, and the gap is certain, the node *fails*, and the VIP moves.  Single rounds then renew that verdict
+until the node works again.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from itertools import product
+from math import inf
+from typing import Final, NamedTuple
+
+from speaker.features.serving.cases import Case, Cases, Port
+from speaker.features.serving.damping import BrokenPorts, RecentFailures
+from speaker.features.serving.trial import ANY_GAP, CERTAIN_GAP, LIKELY_GAP, Results, Trial, find_better_node
+from speaker.ipc.verdicts import NodeVerdict, Outcome
+
+ROUND_INTERVAL: Final = 1.0
+TRIAL_SYNS: Final = 12
+MAX_SYNS_PER_ROUND: Final = 1200
+MIN_ROUNDS: Final = 3
+MAX_ROUNDS: Final = 20
+HICCUP_MARGIN: Final = 0.5
+"""Seconds by which a trial must outlast `--hiccup-time`."""
+LEAD_HEAD_START: Final = 4.0
+RETEST_ROUNDS: Final = 10
+"""Number of rounds between two sweeps of a node, and between two renewals of a verdict."""
+VERDICT_LIFETIME: Final = 60
+MAX_SKIPPED: Final = 16
+"""Number of a node's VIPs among which a round looks for one that it can sample."""
+
+
+class Test(NamedTuple):
+    """The SYNs of one round for one case."""
+
+    case: Case
+    syns: dict[tuple[str, Port], int]
+    """Their number, by the node and the port."""
+
+
+class Tester:
+    """Tests other nodes.  Call `plan_round` and then `judge_round` every `ROUND_INTERVAL`."""
+
+    def __init__(self, me: str, hiccup_time: float) -> None:
+        self._me, self._min_duration = me, hiccup_time + HICCUP_MARGIN
+        self._round = 0
+        self._sample_counts = Counter[str]()
+        self._suspects: tuple[set[str], ...] = (set(), set(), set())
+        self._swept_in_round: dict[str, int] = {}
+        self._to_sweep: dict[tuple[str, str], None] = {}
+        self._trials: dict[tuple[str, str], Trial | None] = {}
+        """By node and address, the oldest first; None before the first round."""
+        self._broken_ports = BrokenPorts()
+        self._recent_failures = RecentFailures()
+
+    def plan_round(self, cases: Cases, now: float) -> list[Test]:
+        self._round += 1
+        self._recent_failures.update(cases.failures, now)
+        self._sweep_suspects(cases)
+        if self._round % RETEST_ROUNDS == 0:
+            self._trials |= {key: None for key in cases.failures if key not in self._trials}
+        tests: dict[tuple[str, str], Test] = {}
+        room = MAX_SYNS_PER_ROUND
+        for test in self._list_due_tests(cases, now):
+            tests.setdefault(test.case.key, test)
+            if (room := room - sum(test.syns.values())) <= 0:
+                break
+        return list(tests.values())
+
+    def _sweep_suspects(self, cases: Cases) -> None:
+        suspects = set(cases.availability.away), set(cases.availability.crashed), cases.failing_nodes
+        for present, earlier in zip(suspects, self._suspects, strict=True):
+            for node in present - earlier:
+                self._swept_in_round.pop(node, None)
+                self._sweep(cases, node)
+        self._suspects = suspects
+        for node in cases.availability.crashed:  # it keeps its VIPs only while verdicts say that it serves
+            self._sweep(cases, node)
+
+    def _sweep(self, cases: Cases, node: str) -> None:
+        if self._round >= self._swept_in_round.get(node, -inf) + RETEST_ROUNDS:
+            self._swept_in_round[node] = self._round
+            self._to_sweep |= {(node, address): None for address in cases.addresses_by_node.get(node, ())}
+
+    def _list_due_tests(self, cases: Cases, now: float) -> Iterator[Test]:
+        """Yield the most urgent tests first.  Those that the caller does not take remain due."""
+        for key in sorted(self._trials, key=cases.failures.__contains__):
+            if (case := cases.find(*key)) and case.key == key:
+                nodes = case.node, *case.alternatives
+                yield Test(case, dict.fromkeys(product(nodes, case.ports), TRIAL_SYNS))
+            else:
+                del self._trials[key]
+        for key in tuple(self._to_sweep):
+            del self._to_sweep[key]
+            if case := cases.find(*key):
+                yield Test(case, {(case.node, port): 1 for port in case.ports})
+        for node in cases.addresses_by_node:
+            # Together, a node's testers send it one SYN in each round.
+            if self._round % len(cases.testers[node]) == 0 and (test := self._take_sample(cases, node, now)):
+                yield test
+
+    def _take_sample(self, cases: Cases, node: str, now: float) -> Test | None:
+        addresses = cases.addresses_by_node[node]
+        for _ in addresses[:MAX_SKIPPED]:
+            self._sample_counts[node] += 1
+            lap, index = divmod(self._sample_counts[node], len(addresses))
+            case = cases.find(node, addresses[index])
+            if case and not case.failure and (ports := self._broken_ports.omit(case.ports, now)):
+                return Test(case, {(node, ports[(lap + index) % len(ports)]): 1})
+        return None
+
+    def judge_round(self, cases: Cases, tests: list[Test], results: Results, now: float) -> list[NodeVerdict]:
+        """Return the verdicts that follow from a round.  `now`: the time at which it has begun."""
+        verdicts: list[NodeVerdict] = []
+        for case, syns in tests:
+            own_results = {key: results[key] for key in syns if key in results}
+            rates = [tally.failure_rate for (node, _), tally in own_results.items() if node == case.node]
+            if case.node in cases.availability.crashed and not case.failure and min(rates, default=1) < 1:
+                verdicts += self._make_verdicts(case, Outcome.SERVES)
+            if not rates:  # the node is silent, or out of this speaker's reach
+                self._trials.pop(case.key, None)
+            elif case.key in self._trials:
+                verdicts += self._continue_trial(cases, case, own_results, now)
+            elif any(rates):
+                self._trials[case.key] = None
+        return verdicts
+
+    def _continue_trial(self, cases: Cases, case: Case, results: Results, now: float) -> list[NodeVerdict]:
+        trial = self._trials[case.key] = self._trials[case.key] or Trial(now)
+        trial.add_round(results)
+        is_worse = bool(find_better_node(case, results, ANY_GAP))
+        # A Service does not stop the speaker, so the node is at fault even if the VIP has only just moved.
+        may_move = case.node in cases.availability.crashed or self._recent_failures.may_move(case, now)
+        needs_proof = case.failure is None or (case.is_owner and may_move and not case.failure.successor)
+        if not (is_worse and needs_proof) or trial.rounds > MAX_ROUNDS:
+            return self._end_trial(case, results, now, is_worse=is_worse)
+        if find_better_node(case, trial.totals, LIKELY_GAP):
+            self._sweep(cases, case.node)
+        duration = self._min_duration + (0 if case.is_lead else LEAD_HEAD_START)
+        has_lasted = trial.rounds >= MIN_ROUNDS and now >= trial.started_at + duration
+        if not has_lasted or not (successor := find_better_node(case, trial.totals, CERTAIN_GAP)):
+            return []
+        self._trials[case.key] = None  # the next round repeats the verdict, whose datagram may get lost
+        return self._make_verdicts(case, Outcome.FAILS, successor if may_move or not case.is_owner else "")
+
+    def _end_trial(self, case: Case, results: Results, now: float, *, is_worse: bool) -> list[NodeVerdict]:
+        del self._trials[case.key]
+        tallies = {port: tally for (node, port), tally in results.items() if node == case.node}
+        if case.failure is None:
+            self._broken_ports.note(tallies, now)
+            return []
+        if is_worse or all(tally.failure_rate == 1 for tally in tallies.values()):
+            return self._make_verdicts(case, Outcome.FAILS, case.failure.successor)
+        return self._make_verdicts(
+            case, Outcome.RECOVERED, lifetime=self._recent_failures.find_hold_time(case)
+        )
+
+    def _make_verdicts(
+        self, case: Case, outcome: Outcome, successor: str = "", lifetime: int = VERDICT_LIFETIME
+    ) -> list[NodeVerdict]:
+        return [
+            NodeVerdict(each, case.node, outcome, self._me, lifetime, successor) for each in case.addresses
+        ]

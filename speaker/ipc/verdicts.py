@@ -1,0 +1,47 @@
+"""Defines a *verdict*: what one speaker has found out about a VIP on another node.
+
+A control plane makes it (`speaker/features/serving`), and its data plane passes it to all speakers by gossip.
+Their elections obey it until it expires (`speaker/dataplane/ownership/verdicts.py`).
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Annotated, Final
+
+import msgspec
+
+MAX_LIFETIME: Final = 600
+"""Seconds after which any verdict has expired."""
+FAILS_TESTS: Final = "test SYNs failed through it, but not through another node"
+"""Ends the reason for a move after the outcome `FAILS`."""
+
+_Text = Annotated[str, msgspec.Meta(max_length=253)]
+
+
+class Outcome(IntEnum):
+    """What a verdict says about the node.  The numbers are a part of the gossip protocol."""
+
+    FAILS = 1
+    """The VIP fails through the node, and works through another one."""
+    RECOVERED = 2
+    """The VIP works through the node again, but no preference may draw it back yet."""
+    SERVES = 3
+    """The VIP works through the node, although the node's speaker has crashed."""
+    MUST_LEAVE = 4
+    """The API says that the VIP must leave the node, whose speaker seems not to know that."""
+    CORDONED = 5
+    """The API says that the node is cordoned.  Only the node's own control plane reads this."""
+
+
+class NodeVerdict(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A verdict.  It replaces the last one about the same VIP and node.  Add new fields at the end."""
+
+    address: _Text
+    node: _Text
+    outcome: Outcome
+    author: _Text
+    lifetime: Annotated[int, msgspec.Meta(ge=0, le=MAX_LIFETIME)]
+    """Seconds for which it counts, unless its author repeats it."""
+    successor: _Text = ""
+    """The node that should take the VIP from `node`; "" if the VIP should stay."""
