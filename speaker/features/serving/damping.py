@@ -17,6 +17,7 @@ STAY_TIME: Final = MAX_LIFETIME
 """Seconds for which the VIP then stays."""
 FIRST_PAUSE, MAX_PAUSE_IF_LOSSY, MAX_PAUSE = 5.0, 30.0, 300.0
 """Seconds without samples of a port that fails through all nodes.  The pause triples each time."""
+MAX_BROKEN_PORTS: Final = 10_000
 
 
 class _Failure(NamedTuple):
@@ -50,6 +51,7 @@ class RecentFailures:
 class _Pause(NamedTuple):
     seconds: float = 0.0
     until: float = -inf
+    is_dead: bool = False
 
 
 class BrokenPorts:
@@ -59,14 +61,17 @@ class BrokenPorts:
         self._pauses: dict[Port, _Pause] = {}
 
     def omit(self, ports: Iterable[Port], now: float) -> list[Port]:
-        self._pauses = {port: each for port, each in self._pauses.items() if now < each.until + MAX_PAUSE}
         return [port for port in ports if now >= self._pauses.get(port, _Pause()).until]
 
-    def note(self, tallies: Mapping[Port, Tally], now: float) -> None:
-        """Note the last round of a trial that has ended without a verdict."""
-        for port, tally in tallies.items():
-            last = self._pauses.pop(port, _Pause())
-            if tally.failures:
-                limit = MAX_PAUSE if tally.failure_rate == 1 else MAX_PAUSE_IF_LOSSY
-                seconds = min(max(3 * last.seconds, FIRST_PAUSE), limit)
-                self._pauses[port] = _Pause(seconds, now + seconds)
+    def is_dead(self, port: Port) -> bool:
+        """Return whether the port has accepted no SYN in its last test."""
+        return self._pauses.get(port, _Pause()).is_dead
+
+    def note(self, port: Port, tally: Tally, now: float) -> None:
+        """Note the result of a test in which no other node has done better."""
+        last, is_dead = self._pauses.pop(port, _Pause()), tally.failure_rate == 1
+        if tally.failures:
+            seconds = min(max(3 * last.seconds, FIRST_PAUSE), MAX_PAUSE if is_dead else MAX_PAUSE_IF_LOSSY)
+            self._pauses[port] = _Pause(seconds, now + seconds, is_dead)
+        if len(self._pauses) > MAX_BROKEN_PORTS:
+            del self._pauses[next(iter(self._pauses))]

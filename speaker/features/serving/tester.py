@@ -13,11 +13,12 @@ until the node works again.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import product
 from math import inf
 from typing import Final, NamedTuple
 
+from crier.inspect.move_tests import Tally
 from speaker.features.serving.cases import Case, Cases, Port
 from speaker.features.serving.damping import BrokenPorts, RecentFailures
 from speaker.features.serving.trial import ANY_GAP, CERTAIN_GAP, LIKELY_GAP, Results, Trial, find_better_node
@@ -101,7 +102,7 @@ class Tester:
         for key in tuple(self._to_sweep):
             del self._to_sweep[key]
             if case := cases.find(*key):
-                yield Test(case, {(case.node, port): 1 for port in case.ports})
+                yield self._plan_single_syns(case, case.ports)
         for node in cases.addresses_by_node:
             # Together, a node's testers send it one SYN in each round.
             if self._round % len(cases.testers[node]) == 0 and (test := self._take_sample(cases, node, now)):
@@ -114,24 +115,37 @@ class Tester:
             lap, index = divmod(self._sample_counts[node], len(addresses))
             case = cases.find(node, addresses[index])
             if case and not case.failure and (ports := self._broken_ports.omit(case.ports, now)):
-                return Test(case, {(node, ports[(lap + index) % len(ports)]): 1})
+                return self._plan_single_syns(case, [ports[(lap + index) % len(ports)]])
         return None
+
+    def _plan_single_syns(self, case: Case, ports: Sequence[Port]) -> Test:
+        """Plan a SYN for each port.  A dead port gets a second through another node, which saves a trial."""
+        second_syns = {(case.alternatives[0], port): 1 for port in ports if self._broken_ports.is_dead(port)}
+        return Test(case, {(case.node, port): 1 for port in ports} | second_syns)
 
     def judge_round(self, cases: Cases, tests: list[Test], results: Results, now: float) -> list[NodeVerdict]:
         """Return the verdicts that follow from a round.  `now`: the time at which it has begun."""
         verdicts: list[NodeVerdict] = []
         for case, syns in tests:
-            own_results = {key: results[key] for key in syns if key in results}
-            rates = [tally.failure_rate for (node, _), tally in own_results.items() if node == case.node]
+            case_results = {key: results[key] for key in syns if key in results}
+            rates = [tally.failure_rate for tally in _select_through_node(case, case_results).values()]
             if case.node in cases.availability.crashed and not case.failure and min(rates, default=1) < 1:
                 verdicts += self._make_verdicts(case, Outcome.SERVES)
             if not rates:  # the node is silent, or out of this speaker's reach
                 self._trials.pop(case.key, None)
             elif case.key in self._trials:
-                verdicts += self._continue_trial(cases, case, own_results, now)
-            elif any(rates):
-                self._trials[case.key] = None
+                verdicts += self._continue_trial(cases, case, case_results, now)
+            else:
+                self._judge_single_syns(case, case_results, now)
         return verdicts
+
+    def _judge_single_syns(self, case: Case, results: Results, now: float) -> None:
+        for port, tally in _select_through_node(case, results).items():
+            elsewhere = results.get((case.alternatives[0], port), Tally())
+            if tally.failures and elsewhere.failure_rate < 1:
+                self._trials[case.key] = None
+            elif elsewhere.tries:
+                self._broken_ports.note(port, tally, now)
 
     def _continue_trial(self, cases: Cases, case: Case, results: Results, now: float) -> list[NodeVerdict]:
         trial = self._trials[case.key] = self._trials[case.key] or Trial(now)
@@ -153,9 +167,10 @@ class Tester:
 
     def _end_trial(self, case: Case, results: Results, now: float, *, is_worse: bool) -> list[NodeVerdict]:
         del self._trials[case.key]
-        tallies = {port: tally for (node, port), tally in results.items() if node == case.node}
+        tallies = _select_through_node(case, results)
         if case.failure is None:
-            self._broken_ports.note(tallies, now)
+            for port, tally in tallies.items():
+                self._broken_ports.note(port, tally, now)
             return []
         if is_worse or all(tally.failure_rate == 1 for tally in tallies.values()):
             return self._make_verdicts(case, Outcome.FAILS, case.failure.successor)
@@ -169,3 +184,7 @@ class Tester:
         return [
             NodeVerdict(each, case.node, outcome, self._me, lifetime, successor) for each in case.addresses
         ]
+
+
+def _select_through_node(case: Case, results: Results) -> dict[Port, Tally]:
+    return {port: tally for (node, port), tally in results.items() if node == case.node}

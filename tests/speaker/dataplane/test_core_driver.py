@@ -90,7 +90,7 @@ async def send_desired_state(plane: DataPlane, cordoned: tuple[str, ...] = ()) -
 async def test_a_takeover_pings_the_lost_node_sends_gratuitous_arp_and_reads_the_frame_counter(plane) -> None:
     pings, announced = [], []
     plane.core.peers.interfaces = LinkState(subnets=Subnets({Subnet.of(ADDRESS, 24): ("eth0",)}))
-    plane.pings.send = lambda target, interface, port: pings.append((*target, interface, port))
+    plane.pings.send = lambda target, interface, port, **_: pings.append((*target, interface, port))
     plane.l2.schedule_gratuitous = lambda address, series: announced.append(str(ip_address(address)))
     plane.l2.count_frames = lambda: int(1000 * trio.current_time())  # frames keep arriving
     plane.gossip.report_list_of_members()

@@ -21,11 +21,11 @@ from crier.kube import resources
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
 from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION
 from crier.kube.model.node_report import ANNOTATION as REPORT_ANNOTATION
+from crier.net.lan_client import SERVE_HERE_TTL
 from crier.ops.pacing import Wakeup
 from speaker import feature_list
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.feature import Feature
-from speaker.controlplane.pages.lan_check import SERVE_HERE_TTL
 from speaker.features.egress import cleanup
 from speaker.features.egress import feature as egress
 from speaker.features.egress.lease import ClaimsWriter
@@ -40,6 +40,9 @@ from speaker.features.persistence.kernel.layout import Signal
 from speaker.features.persistence.manager import ProgramManager
 from speaker.features.pod_failover.feature import PodFailover
 from speaker.features.pod_failover.report_writer import NodeReportWriter
+from speaker.features.serving.feature import ServingTests
+from speaker.features.serving.orders import Orders
+from speaker.features.serving.syns import SynRounds
 from speaker.features.symmetric_routing import feature as symmetric_routing
 from tests.speaker.controlplane.lab import SPACE, running
 from tests.speaker.features import running_features
@@ -201,6 +204,18 @@ async def test_egress_is_cleaned_up_after_a_restart_without_the_flag(cluster, mo
         await until(lambda: read_lease(cluster), lambda found: EGRESS_PORTS_ANNOTATION not in found)
     assert cleanup.flows.delete_all.called
     hooks.check(handle_node_leases=[ClaimsWriter.wake])
+
+
+async def test_the_hooks_of_the_serving_tests_are_called(cluster, monkeypatch):
+    hooks = HookRecorder(monkeypatch, ServingTests)
+    hooks.watch(Orders, "handle_plan")
+    hooks.watch(SynRounds, "handle_members")
+    async with after_each_input(cluster) as speaker:
+        await read_status(speaker)
+        speaker.program.metrics.registry.render()
+    hooks.check(
+        handle_plan=[Orders.handle_plan], handle_members=[SynRounds.handle_members], handle_vip_statuses=[]
+    )
 
 
 async def test_the_hooks_of_pod_failover_are_called(cluster, monkeypatch):

@@ -21,7 +21,7 @@ from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.peers import metadata
 from speaker.dataplane.peers.kernel_pings import KernelPings
 from speaker.dataplane.peers.neighbor_refresh import INTERVAL, NeighborRefresh
-from speaker.dataplane.peers.pinger import Target
+from speaker.dataplane.peers.pinger import ROUTED, PingReply, Target
 from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.dataplane.peers.view import Peers
 from tests.speaker.lan import lan
@@ -100,6 +100,28 @@ def test_a_kernel_replies_through_a_firewall_but_its_arp_replies_do_not_count(ad
         wait_until(lambda: netns.inside(a.namespace, ping_all))
         assert replied == set(map(ip_to_bytes, (b.ipv4, b.ipv6, "fe80::b")))
         assert c.mac() in a.ip("neighbour", "show", c.ipv4)
+
+
+@pytest.mark.netns
+def test_a_port_test_tells_a_hung_speaker_from_a_crashed_one():
+    with lan(["a", "hung", "crashed"]) as (a, hung, crashed), ExitStack() as stack:
+        listener = stack.enter_context(netns.open_socket(hung.namespace, socket.AF_INET, socket.SOCK_STREAM))
+        listener.bind(("", PORT))
+        listener.listen()
+        pings, replies = KernelPings(), {}
+        stack.callback(pings.keep_only, set())
+        expected = {
+            Target(ip_to_bytes(hung.ipv4), b""): PingReply.PORT_OPEN,
+            Target(ip_to_bytes(crashed.ipv4), b""): PingReply.PORT_CLOSED,
+        }
+
+        def ping_all():
+            replies.update({target: reply for target, _, reply in pings.take_replies()})
+            for target in expected:
+                pings.send(target, ROUTED, PORT, tests_port=True)
+            return replies == expected
+
+        wait_until(lambda: netns.inside(a.namespace, ping_all))
 
 
 @pytest.mark.netns

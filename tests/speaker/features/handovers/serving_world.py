@@ -85,6 +85,7 @@ class Speaker:
             availability=Availability(frozenset(NODES)), member_statuses=(), vip_statuses=()
         )
         self.l2_statuses = SimpleNamespace(objects={}, synced=True)
+        self.nodes = SimpleNamespace(objects={})
         context: Any = SimpleNamespace(
             settings=SimpleNamespace(node_name=name, optional_moves=optional_moves),
             api=SimpleNamespace(patch=world.annotate_status),

@@ -14,10 +14,12 @@ VIP = "10.20.30.1"
 TCP_ESTABLISHED, TCP_TIME_WAIT = 3, 7
 
 
-def entry(port: int, tcp_state: int, protocol: int = socket.IPPROTO_TCP) -> conntrack.Entry:
+def entry(
+    port: int, tcp_state: int, protocol: int = socket.IPPROTO_TCP, status=conntrack.IPS_ASSURED
+) -> conntrack.Entry:
     flow = conntrack.FlowTuple(bytes(4), ip_address(VIP).packed, protocol, port, 80)
     # The fields: original, reply, ID, status, timeout, TCP state, and two that do not matter.
-    return conntrack.Entry(flow, flow, port, conntrack.IPS_DST_NAT, 100, tcp_state, b"", b"")
+    return conntrack.Entry(flow, flow, port, conntrack.IPS_DST_NAT | status, 100, tcp_state, b"", b"")
 
 
 def test_a_vip_is_idle_without_open_and_new_connections(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -36,6 +38,7 @@ def test_a_vip_is_idle_without_open_and_new_connections(monkeypatch: pytest.Monk
     )
     assert [is_idle(), is_idle(), idle_vips.has_seen_dnat] == [False, True, False]
     assert [is_idle(closed), is_idle(closed), idle_vips.has_seen_dnat] == [False, True, True]
+    assert is_idle(entry(5, conntrack.TCP_CLOSE, status=conntrack.IPS_SEEN_REPLY)), "a test SYN"
     assert is_idle(entry(4, 0, socket.IPPROTO_ICMP))
     assert [is_idle(established, closed), is_idle(established), is_idle(udp), is_idle(udp)] == [False] * 4
 

@@ -1,0 +1,146 @@
+"""Tests that a VIP leaves a node that does not serve it.  `world.py` explains the simulation."""
+
+from __future__ import annotations
+
+import pytest
+
+from speaker.features.serving.damping import SETTLE_TIME, STAY_TIME
+from speaker.ipc.verdicts import FAILS_TESTS
+from tests.speaker.features.serving.world import World
+
+ALL = ("n0", "n1", "n2")
+
+
+@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("pods", [{}, {"local": True}, {"local": True, "pods": ALL[:2]}, {"pods": ["n2"]}])
+def test_a_vip_leaves_a_node_that_forwards_nothing(pods, seed):
+    world = World(size=3 + seed % 3, seed=seed, without_persistence=ALL[: seed % 4]).add("web", **pods)
+    world.node_loss["n0"] = 1.0
+    world.run(7.0)
+    assert (world.count_moves(), world.failing_nodes) == (1, {"n0"})
+    assert world.read_reason() == f"n0: {FAILS_TESTS}"
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_with_the_same_pods_clearly_worse_is_enough(seed):
+    world = World(seed=seed).add("web")
+    world.node_loss["n0"] = 0.5
+    world.run(20.0)
+    assert world.count_moves() == 1
+
+
+def test_one_failure_gets_all_vips_of_the_node_tested_but_each_moves_on_its_own_evidence():
+    broken = [f"broken-{number}" for number in range(30)]
+    world = World().add(*broken, "healthy", local=True)
+    world.pod_loss = lambda service, node: service in broken and node == "n0"
+    world.run(12.0)
+    assert ({*map(world.count_moves, broken)}, world.count_moves("healthy")) == ({1}, 0)
+
+
+def test_both_addresses_of_a_service_move_if_one_fails():
+    world = World().add("web", ips=["192.0.2.1", "2001:db8::1"])
+    world.node_loss["n0", "2001:db8::1"] = 1.0
+    world.run(12.0)
+    assert world.count_moves() == 1
+    assert world.path(index=0) == world.path(index=1)
+
+
+@pytest.mark.parametrize(("ill", "healthy"), [("n1", "n2"), ("n2", "n1")])
+def test_the_vip_finds_the_only_node_that_works_even_against_a_preference(ill, healthy):
+    world = World(preferred=["n0", ill]).add("web")
+    world.node_loss = {"n0": 1.0, ill: 1.0}
+    world.run(15.0)
+    assert world.path() == ["n0", healthy]
+
+
+def test_a_preferred_node_gets_its_vip_back_only_after_its_repair():
+    world = World(preferred=["n0"]).add("web")
+    world.node_loss["n0"] = 1.0
+    world.run(SETTLE_TIME + 20.0)
+    assert (world.count_moves(), world.failing_nodes) == (1, {"n0"})
+    world.node_loss.clear()
+    world.run(12.0)
+    assert (world.count_moves(), world.failing_nodes) == (1, set())
+    world.run(SETTLE_TIME)
+    assert world.path()[2:] == ["n0"]
+
+
+def test_a_failover_avoids_the_failing_node_unless_it_is_the_last():
+    world = World().add("web")
+    world.node_loss["n0"] = 1.0
+    world.run(8.0)
+    for _ in range(2):
+        world.power_off(world.path()[-1])
+        world.run(4.0)
+    assert (sorted(world.path()[:3]), world.path()[3:]) == (list(ALL), ["n0"])
+
+
+@pytest.mark.extended
+def test_the_verdict_outlives_its_author():
+    world = World(size=4, preferred=["n0"]).add("web")
+    world.node_loss["n0"] = 1.0
+    world.run(8.0)
+    ((verdict, _),) = world.speakers["n3"].ownership.vip_state("192.0.2.1").verdicts
+    world.power_off(verdict.author)
+    world.run(2 * SETTLE_TIME)
+    assert world.count_moves() == 1
+
+
+@pytest.mark.extended
+def test_five_illnesses_in_a_row_are_five_moves():
+    world = World().add("web")
+    for number in range(1, 6):
+        world.node_loss = {world.path()[-1]: 1.0}
+        world.run(7.0)
+        assert world.count_moves() == number
+        world.node_loss.clear()
+        world.run(SETTLE_TIME)
+
+
+@pytest.mark.extended
+def test_a_vip_that_fails_on_its_new_node_too_moves_on_after_ten_minutes():
+    world = World().add("web")
+    world.node_loss["n0"] = 1.0
+    world.run(7.0)
+    world.node_loss[world.path()[-1]] = 1.0
+    world.run(STAY_TIME)
+    assert world.count_moves() == 1
+    world.run(30.0)
+    assert sorted(world.path()) == list(ALL)
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("without_persistence", [(), ALL])
+def test_after_a_crash_of_its_speaker_a_node_keeps_what_it_serves(size, without_persistence):
+    world = World(size, without_persistence=without_persistence)
+    world.add("web", "dead", local=True).add("udp", tcp_ports=())
+    world.pod_loss = lambda service, node: (service, node) == ("dead", "n0")
+    world.crash("n0")
+    world.run(7.0)
+    moves = {name: world.count_moves(name) for name in world.services}
+    assert moves == {"web": 0, "dead": 1, "udp": 0 if without_persistence else 1}
+
+
+@pytest.mark.extended
+def test_a_node_keeps_its_vip_through_a_long_crash_loop():
+    world = World().add("web")
+    world.crash("n0")
+    world.run(200.0)
+    assert world.count_moves() == 0
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_hung_node_loses_its_vip_although_its_kernel_accepts_syns(size):
+    world = World(size, without_persistence=ALL).add("web")
+    world.freeze("n0", 20.0)
+    world.run(6.0)
+    assert world.count_moves() == 1
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_node_whose_gossip_port_is_silent_keeps_its_vips(size):
+    world = World(size).add("web", tcp_ports=())
+    world.firewalled.add("n0")
+    world.freeze("n0", 20.0)  # for its peers, that is the same as dropped packets
+    world.run(10.0)
+    assert world.count_moves() == 0

@@ -1,0 +1,77 @@
+"""Sends real test SYNs from the host `tester` to the host `node`, whose kernel has the VIPs."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+import trio
+
+from crier.inspect.move_tests import Tally
+from crier.net.lan_client import USUAL_TTL
+from crier.net.packets import ip_to_bytes
+from lab.host import netns
+from speaker.features.serving import syns
+from speaker.features.serving import tester as planner
+from speaker.features.serving.cases import Port
+from speaker.ipc import messages
+from speaker.ipc.dataplane_state import DataPlaneState
+from tests.speaker.lan import lan
+from tests.tools.waiting import wait_until
+
+pytestmark = pytest.mark.netns
+VIPS = ("10.77.0.200", "fd77::200")
+
+
+@pytest.fixture
+def hosts(monkeypatch):
+    monkeypatch.setattr(syns, "SYN_TIMEOUT", 0.05)
+    with lan(["tester", "node"]) as (tester, node):
+        for vip in VIPS:
+            node.ip("address", "add", vip, "dev", "lo")
+        for address in (tester.ipv4, tester.ipv6):
+            node.ip("neighbour", "replace", address, "dev", "eth0", "lladdr", tester.mac())
+        yield tester, node
+
+
+def send(tester, node, port):
+    """Return the results of five SYNs to a port of each VIP."""
+    own_mac, mac = (bytes.fromhex(host.mac().replace(":", "")) for host in (tester, node))
+    dataplane = DataPlaneState(
+        messages.Hello(messages.PROTOCOL, "tester", 0, True, 1),
+        members=messages.Members(
+            (messages.MemberStatus("node", node.ipv4, 7946, "alive", True),),
+            joined=True,
+            macs_by_address={"node": {ip_to_bytes("172.17.0.1"): bytes(6), ip_to_bytes(node.ipv4): mac}},
+        ),
+        addresses=messages.NodeAddresses(
+            tuple(messages.InterfaceAddress(each, "eth0") for each in (tester.ipv4, tester.ipv6)),
+            tuple(messages.InterfaceSubnet(each, "eth0") for each in ("10.77.0.0/24", "fd77::/64")),
+            (messages.LanLink(2, "eth0", own_mac),),
+        ),
+    )
+    rounds = syns.SynRounds(dataplane, USUAL_TTL)
+    rounds.handle_members()
+    test = planner.Test(None, {("node", Port(vip, port)): 5 for vip in VIPS})
+    return list(netns.inside(tester.namespace, lambda: trio.run(rounds.send, [test])).values())
+
+
+def test_syns_reach_no_application_and_cause_no_arp_request(hosts):
+    tester, node = hosts
+    with netns.open_socket(node.namespace, socket.AF_INET6, socket.SOCK_STREAM) as server:
+        server.bind(("::", 80))
+        server.listen()
+        server.setblocking(False)
+        wait_until(lambda: send(tester, node, 80) == [Tally(5, 0)] * 2)
+        with pytest.raises(BlockingIOError):
+            server.accept()
+    neighbors = tester.ip("neighbour", "show", "nud", "all")
+    assert not [vip for vip in VIPS if vip in neighbors]
+    wait_until(lambda: send(tester, node, 80) == [Tally(5, 5)] * 2)
+
+
+@pytest.mark.parametrize(("dropped", "results"), [("tcp dport 80", [Tally(5, 5)] * 2), ("", [])])
+def test_silence_counts_only_if_the_tester_reaches_the_node_itself(hosts, dropped, results):
+    tester, node = hosts
+    node.run("nft", f"table inet f {{ chain c {{ type filter hook input priority 0; {dropped} drop; }}; }}")
+    wait_until(lambda: send(tester, node, 80) == results)

@@ -1,0 +1,138 @@
+"""Simulated speakers whose testers send SYNs through a model of nodes and pods, in virtual time.
+
+The nodes are n0, n1 and so on.  `add` creates a Service on n0, by default with a pod on each node.  A SYN is
+lost with the probability `node_loss[node]`, or else `pod_loss(service, node of the pod)`.  `path(service)`
+lists the nodes that its VIP has had.  No controller runs, so the Services stay placed on n0.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from dataclasses import replace
+from itertools import groupby
+
+from crier.election.candidates import ServiceOptions
+from crier.inspect.move_tests import Tally
+from crier.kube.model.annotations import CHOSEN_NODE_ANNOTATION
+from crier.net.packets import ip_to_bytes
+from speaker.controlplane.l2.plan import L2Plan, L2Planner
+from speaker.dataplane.desired_state import DecodedState
+from speaker.dataplane.reports.members import MemberReport
+from speaker.features.serving import tester
+from speaker.features.serving.cases import Cases
+from speaker.features.serving.orders import Orders
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import PROTOCOL, DesiredState, Hello, Members, VipStatus, VipStatuses
+from tests.speaker.controlplane import builders
+from tests.speaker.speaker_simulation import HICCUP_TIME, SpeakerSimulation
+
+
+class ControlPlane:
+    def __init__(self, name):
+        self.dataplane = DataPlaneState(Hello(PROTOCOL, name, 0, True, 1))
+        self.planner, self.plan, self.nodes = L2Planner(name, ServiceOptions()), L2Plan(), {}
+        self.tester, self.orders = tester.Tester(name, HICCUP_TIME), Orders(self.dataplane)
+
+
+class World(SpeakerSimulation):
+    def __init__(self, size=3, seed=1, preferred=(), **options):
+        self.nodes = {f"n{number}": builders.node(f"n{number}") for number in range(size)}
+        self.planes = {name: ControlPlane(name) for name in self.nodes}
+        self.services, self.pods, self.node_loss, self.without_api = {}, {}, {}, set()
+        self.pod_loss = lambda _service, _node: 0.0
+        self.reaches = lambda _tester, _node: True
+        self.syns, self._dice = Counter(), random.Random(seed)
+        preferences = [{"weight": 1, "preference": each} for each in builders.on_node(*preferred)]
+        self._configuration = builders.configuration(
+            builders.ad_object(preferredNodeSelectors=preferences),
+            pools=[builders.pool_object("pool", "192.0.2.0/24", "2001:db8::/64")],
+        )
+        super().__init__(seed=seed, size=size, vips=0, stand_in_time=300.0, **options)
+        self.run(1.0)
+        for name in self.nodes:
+            self.at(self._dice.random(), lambda name=name: self._run_round(name))
+
+    def add(self, *names, pods=None, local=False, ips=(), **fields):
+        for name in names:
+            addresses = ips or [f"192.0.2.{len(self.services) + 1}"]
+            service = builders.service(name, *addresses, local=local, placed_on="n0")
+            notes = {**service.annotations, CHOSEN_NODE_ANNOTATION: "n0"}
+            self.services[name] = replace(service, **{"tcp_ports": (80,), "annotations": notes} | fields)
+            self.pods[name] = list(pods or self.nodes)
+        self.publish()
+        self.run(2.0)
+        return self
+
+    def publish(self, **fields):
+        """Let the speakers that reach the API see its present objects."""
+        slices = [builders.slice_of(name, *map(builders.endpoint, on)) for name, on in self.pods.items()]
+        view = builders.view(self.services.values(), slices, self.nodes.values(), self._configuration)
+        for name in sorted(self.planes.keys() - self.without_api):
+            plane = self.planes[name]
+            plane.plan, plane.nodes = plane.planner.plan(replace(view, **fields)), view.nodes
+            plane.orders.handle_plan(plane.plan, plane.nodes, self.now)
+            self.state = DesiredState(self.state.generation + 1, plane.plan.vips)
+            self._when_awake(self._configure, self.speakers[name])
+
+    def path(self, name="web", index=0):
+        vip = self.services[name].ingress_ips[index]
+        return [node for node, _ in groupby(node for address, _, node in self.moves if address == vip)]
+
+    def count_moves(self, name="web"):
+        return len(self.path(name)) - 1
+
+    def read_reason(self, name="web"):
+        owner = self.speakers[self.path(name)[-1]]
+        return owner.ownership.vip_state(self.services[name].ingress_ips[0]).phase.why
+
+    @property
+    def failing_nodes(self):
+        return self._read_cases("n1").failing_nodes
+
+    def _decode(self, name):
+        state = DecodedState(generation=self.state.generation, node_count=len(self.nodes))
+        for vip in self.planes[name].plan.vips:
+            state.add(vip, ip_to_bytes(vip.address), name)
+        return state
+
+    def _read_cases(self, name):
+        plane, core = self.planes[name], self.speakers[name].core
+        members, _ = MemberReport(name).make(core.peers.view, core.own.metadata)
+        statuses = tuple(
+            VipStatus(vip.address, vip.owner, False, (), False, 0, 0, 0, verdicts=tuple(dict(vip.verdicts)))
+            for vip in filter(None, map(core.ownership.vip_state, sorted(core.ownership.addresses())))
+        )
+        plane.dataplane.store_report(Members(members, True))
+        plane.dataplane.store_report(VipStatuses(1, statuses))
+        return Cases(plane.plan, plane.nodes, plane.dataplane)
+
+    def _run_round(self, name):
+        self.at(tester.ROUND_INTERVAL, lambda: self._run_round(name))
+        plane, speaker = self.planes[name], self.speakers[name]
+        if not speaker.host.running or self.now < speaker.host.frozen_until:
+            return
+        tests = plane.tester.plan_round(cases := self._read_cases(name), self.now)
+        results = {
+            (node, port): self._send_syns(node, port, count)
+            for test in tests
+            for (node, port), count in test.syns.items()
+            if self.reaches(name, node) and self._kernel_answers(node) and not {name, node} & self.unplugged
+        }
+        verdicts = plane.tester.judge_round(cases, tests, results, self.now)
+        verdicts += [*plane.orders.list_requests(self.now, self.now), *plane.orders.list_consents(self.now)]
+        self._act(speaker, speaker.core.publish_verdicts(verdicts, lambda: self.now))
+
+    def _send_syns(self, node, port, count):
+        self.syns[node] += count
+        services = self.services.values()
+        service = next(s for s in services if port.address in s.ingress_ips and port.number in s.tcp_ports)
+        pods = [on for on in self.pods[service.name] if on == node or not service.has_local_policy]
+        node_loss = self.node_loss.get((node, port.address), self.node_loss.get(node, 0.0))
+
+        def fails():
+            if not pods or self._dice.random() < node_loss:
+                return True
+            return self._dice.random() < self.pod_loss(service.name, self._dice.choice(pods))
+
+        return Tally(count, sum(fails() for _ in range(count)))
