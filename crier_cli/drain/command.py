@@ -74,10 +74,8 @@ async def run(command: Command) -> Exit:
     elif result.complete:
         command.say(f"{node} is drained: {len(result.moved)} moved.  `crier undrain {node}` ends this.")
     else:
-        command.say(
-            f"{node} is not drained: {len(result.stuck)} could not move, see above.  --force takes them "
-            "away, and clients lose them."
-        )
+        advice = "" if command.options.force else "  --force takes them away, and clients lose them."
+        command.say(f"{node} is not drained: {len(result.stuck)} could not move, see above.{advice}")
     return status
 
 

@@ -40,7 +40,7 @@ class Drained:
     node: str
     """The node to drain."""
     complete: bool
-    """True if the node is drained: all addresses have moved, or `--force` was given."""
+    """True if the node is drained: the command has seen all addresses leave it."""
     moved: tuple[Moved, ...]
     """The addresses that have left the node."""
     stuck: tuple[Stuck, ...]
@@ -77,10 +77,11 @@ class NodeDrain:
         # Finally drain all addresses, also future ones, and set the label.
         if not stuck or self._force:
             await steps.update_drain_mark(self._command, self._node, _drain_all)
+            stuck = await self._wait_until_gone(groups)
             stuck += await self._wait_for_withdrawal(
                 [group for group in groups if self._is_announced_by_bgp(group)]
             )
-        return Drained(self._node, not stuck or self._force, tuple(moved), tuple(stuck))
+        return Drained(self._node, not stuck, tuple(moved), tuple(stuck))
 
     async def _move_all(self, waiting: deque[AddressGroup]) -> list[Moved | Stuck]:
         """Move these groups.  One whose move the controller undoes comes back, and is moved again."""
@@ -202,6 +203,24 @@ class NodeDrain:
         if node:
             with suppress(Forbidden):
                 await steps.write_node_annotation(self._command, group.services, node, why)
+
+    async def _wait_until_gone(self, groups: Sequence[AddressGroup]) -> list[Stuck]:
+        """Wait until the node has no VIP in layer 2.  Return the groups that were not seen to leave."""
+        node, vips = self._node, self._cluster.services_by_vip
+        remaining: dict[AddressGroup, str] = {}
+
+        async def check() -> CheckResult:
+            owners = await steps.read_owners(self._command, self._speakers, vips, leaving=node)
+            is_blind = len(owners.errors) == len(self._speakers)
+            remaining.clear()
+            for group in groups:
+                may_be_here = partial(owners.may_be_on, node, was_there=bool(self._find_layer2_shift(group)))
+                if is_blind or any(map(may_be_here, group.addresses)):
+                    remaining[group] = owners.describe(group)
+            return CheckResult(fault=next(iter(remaining.values()), ""))
+
+        await steps.wait_for_check(check, self._timeout)
+        return [self._report_stuck(each, f"may not have left: {why}", why) for each, why in remaining.items()]
 
     async def _wait_for_withdrawal(self, groups: Sequence[AddressGroup]) -> list[Stuck]:
         """Wait until the node has withdrawn its BGP routes, because it now has the label `EXCLUDE_LABEL`."""

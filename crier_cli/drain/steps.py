@@ -223,7 +223,7 @@ async def check_owner(
     `to` is the node that must have the VIPs, and `not_on` the node that must have lost them; "" sets no
     condition.  Raises Unreachable if the speaker on the node `to` does not return its status.
     """
-    owners = await read_owners(command, speakers, group.addresses)
+    owners = await read_owners(command, speakers, group.addresses, leaving=not_on)
     if to and to in owners.errors:
         raise speaker_unreachable(to, owners.errors[to])
     node = owners.only_owner(group)
@@ -257,6 +257,13 @@ class VipOwners:
         responders, owners = states.pop()
         return responders[0] if len(responders) == 1 and owners == frozenset(responders) else ""
 
+    def may_be_on(self, node: str, address: str, *, was_there: bool) -> bool:
+        """Return True unless the node's own speaker, or a successor, shows that a VIP is not there."""
+        responders, owners = self.responders[address], self.owners[address]
+        if node in self.errors and not responders and (was_there or owners - self.errors.keys()):
+            return True
+        return node in responders or node in owners
+
     def describe(self, group: AddressGroup) -> str:
         parts = [
             f"{', '.join(self.responders.get(address, ())) or 'no node'} answers for {address}"
@@ -267,15 +274,17 @@ class VipOwners:
         return "; ".join(parts)
 
 
-async def read_owners(command: Command, speakers: Iterable[Speaker], addresses: Iterable[str]) -> VipOwners:
-    """Fetch from the speakers which nodes have these VIPs now."""
+async def read_owners(
+    command: Command, speakers: Iterable[Speaker], addresses: Iterable[str], *, leaving: str = ""
+) -> VipOwners:
+    """Fetch which nodes have these VIPs now.  The node `leaving` may have a stale view, so it has no vote."""
     responders: dict[str, list[str]] = {address: [] for address in addresses}
     owners: dict[str, set[str]] = {address: set() for address in responders}
     documents, errors = await fetch_from_speakers(command, speakers, "/status", SpeakerDocument)
     for node, document in documents.items():
         for vip in document.vips:
             if vip.address in responders:
-                owners[vip.address].update([vip.owner] if vip.owner else [])
+                owners[vip.address].update([vip.owner] if vip.owner and node != leaving else [])
                 if vip.answering:
                     responders[vip.address].append(node)
     return VipOwners(

@@ -234,7 +234,8 @@ def test_the_roles_allow_only_what_they_promise(stage: Stage) -> None:
     ]
 
     done = crier(operator, "drain", "iris1", "--force", "--timeout", TIMEOUT, "--move-timeout", "1")
-    assert done.returncode == Exit.OK, done.stderr
+    assert done.returncode == Exit.WRONG, done.stderr
+    assert "iris1 is not drained" in done.stdout, "no speaker has confirmed it"
     node = (stage.rest.get("/api/v1/nodes/iris1") or {})["metadata"]
     assert node["annotations"]["crier.dev/drain"] == "*"
     assert node["labels"]["node.kubernetes.io/exclude-from-external-load-balancers"] == "crier-drain"
