@@ -15,6 +15,7 @@ from collections import Counter as Tally
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
+from crier.net.kernel_tables import check_default_gateways
 from crier.ops.metrics import Counter, Family, Kind, Labels, Registry, Reported, unlabeled_metric
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, GossipStatus, VipStatus
@@ -88,12 +89,19 @@ class Metrics:
             f"Announcements of our VIPs by other hosts; after {MAX_HOSTS} hosts the mac is `other`.",
             ("ip", "mac"),
         )
+        has_gateway = Reported(
+            "crier_speaker_default_gateway_up",
+            "1 if the node has a default route whose gateway has not failed ARP or NDP.",
+            "gauge",
+            lambda: [((family,), float(works)) for family, works in check_default_gateways().items()],
+            ("family",),
+        )
         self.failovers = FailoverTimes()
         self._conflicting_hosts: set[str] = set()
         counted = (self.updates, self.update_errors, self.plans, self.desired_states,
                    self.api_errors, self.events, self.conflicts)  # fmt: skip
         read = (is_loaded, is_stale, _announced(node, announced), *_read_from(dataplane, kube_proxy))
-        self.registry = Registry(*counted, *self.failovers.families, *read, *more)
+        self.registry = Registry(*counted, *self.failovers.families, *read, has_gateway, *more)
 
     def count(self, event: DataPlaneEvent) -> None:
         self.events.add(event.what)

@@ -698,6 +698,8 @@ class HostDocument(msgspec.Struct, frozen=True):
     rp_filter_drops: int | None = None
     """Number of packets that reverse path filtering has dropped; None if the speaker is older."""
     time: float = 0.0
+    has_default_gateway: dict[str, bool] = {}
+    """For `IPv4` and `IPv6`, if known: whether a default route works, besides those of pools' gateways."""
 
     def sysctl(self, interface: str, name: str) -> int:
         """Return the value of net.ipv4.conf.INTERFACE.NAME; 0 if it is unknown."""

@@ -1,6 +1,6 @@
 """Reads the kernel's routes, neighbors and TCP sockets, for the diagnosis of a node or of the user's machine.
 
-All functions raise OSError.  They may take a second, so call them in a thread.  Some need pyroute2,
+The readers raise OSError.  They may take a second, so call them in a thread.  Some need pyroute2,
 whose import is slow (`kernel_messages.py`), so only these functions import it.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final, NamedTuple
 
@@ -26,6 +27,8 @@ from crier.net.rtnetlink import (
 MAX_ENTRIES: Final = 4000
 """Largest number of entries that are read from a table for each IP version.  A node may have all routes of
 the Internet."""
+RTPROT_CRIER: Final = 199
+"""The `proto` of Crier's rules and routes.  Neither iproute2 nor FRR uses this number."""
 _FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 # linux/neighbor.h, net/tcp_states.h
 _GETNEIGH, _NDA_DST, _NDA_LLADDR = 30, 1, 2
@@ -33,6 +36,10 @@ _NEIGHBOR: Final = struct.Struct("=B7xH2x")
 """The family and the state in `struct ndmsg`."""
 _HAS_MAC: Final = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
 """The states of a neighbor with a MAC address: all but INCOMPLETE, FAILED and NOARP."""
+_UNRESOLVED: Final = 0x01 | 0x20
+"""INCOMPLETE and FAILED.  A dead neighbor alternates between both while packets are sent to it."""
+_CILIUM_PROXY_TABLE: Final = 2005
+"""Its default route leads to the node itself."""
 _SYN_RECEIVED: Final = 1 << 3
 """The bit of the state TCP_SYN_RECV."""
 _SOCKETS_OF_FAMILY: Final = 20
@@ -74,7 +81,25 @@ def dump_routes(family: int, table: int, kind: int, most: int) -> list[RouteEntr
     return [route for message in messages if (route := decode_route(message.body))]
 
 
-def list_neighbours() -> dict[str, str]:
+def check_default_gateways(ignored_protocol: int | None = None) -> dict[str, bool]:
+    """Return for `IPv4` and `IPv6` whether a default route exists whose gateway has not failed ARP or NDP.
+
+    All tables count, because policy routing may use any.  A family whose routes cannot be read is left out.
+    """
+    results = {}
+    with suppress(OSError):
+        failed = {ip_address(each).packed for each in list_neighbours(_UNRESOLVED)}
+        for name, family in zip(("IPv4", "IPv6"), _FAMILIES, strict=True):
+            routes = dump_routes(family, 0, RTN_UNICAST, MAX_ENTRIES)
+            # VPNs split the default route into two halves.
+            defaults = (each for each in routes if each.prefix <= 1 and each.table != _CILIUM_PROXY_TABLE)
+            hops = (hop for each in defaults if each.protocol != ignored_protocol for hop in each.hops)
+            if len(routes) < MAX_ENTRIES:
+                results[name] = any(hop.gateway not in failed for hop in hops)
+    return results
+
+
+def list_neighbours(states: int = _HAS_MAC) -> dict[str, str]:
     """Return the MAC addresses that the kernel knows of hosts on this machine's networks, by IP address."""
     macs = {}
     for family in _FAMILIES:
@@ -82,7 +107,7 @@ def list_neighbours() -> dict[str, str]:
             ROUTING, _GETNEIGH, _NEIGHBOR.pack(family, 0), _has_family(family), MAX_ENTRIES
         ):
             _, state = _NEIGHBOR.unpack_from(message.body)
-            if state & _HAS_MAC:
+            if state & states:
                 values = dict(attributes(message.body, _NEIGHBOR.size))
                 macs[str(ip_address(values[_NDA_DST]))] = values.get(_NDA_LLADDR, b"").hex(":")
     return macs

@@ -21,11 +21,10 @@ from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from crier.net import netlink
 from crier.net.kernel_messages import change, dump, encode
+from crier.net.kernel_tables import RTPROT_CRIER as RTPROT_CRIER  # noqa: PLC0414
 from crier.net.kernel_tables import dump_routes
 from crier.net.netlink import ROUTING
 
-RTPROT_CRIER: Final = 199
-"""The `proto` of Crier's rules and routes.  Neither iproute2 nor FRR uses this number."""
 RT_TABLE_MAIN: Final = 254
 MAX_ENTRIES: Final = 1000
 """Limit for the rules, and for the routes of one table, that are read."""

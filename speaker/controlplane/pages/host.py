@@ -19,6 +19,7 @@ import trio
 from msgspec.structs import replace
 
 from crier.inspect.speaker_documents import HostDocument, KernelRoute, PortCheck, SpeakerInterface
+from crier.net.kernel_tables import RTPROT_CRIER, check_default_gateways
 from crier.net.kube_proxy import kube_proxy_mode
 from crier.net.tcp_check import explain, find_connect_error
 from crier.ops.clock import unix_time
@@ -73,6 +74,7 @@ async def document(
     links, link_settings, drops = interfaces(), sysctls(), count_rp_filter_drops()
     excluded: list[str] = []
     routes: list[KernelRoute] = []
+    gateways: dict[str, bool] = {}
     ports: list[PortCheck] = []
     exclude_problem = kube_proxy = ""
     neighbours = path_check.SharedNeighbours()
@@ -87,6 +89,7 @@ async def document(
 
     async def add_routes() -> None:
         routes.extend(await trio.to_thread.run_sync(read_routes, abandon_on_cancel=True))
+        gateways.update(await trio.to_thread.run_sync(check_default_gateways, RTPROT_CRIER))
 
     async def read_kube_proxy_mode() -> None:
         nonlocal kube_proxy
@@ -114,6 +117,7 @@ async def document(
         kube_proxy=kube_proxy,
         gossip=tuple(replace(port, mac=neighbours.macs.get(port.address, "")) for port in ports),
         routes=tuple(routes),
+        has_default_gateway=gateways,
         realtime_refused=settings.realtime and not is_realtime(os.getppid()),  # the parent is the data plane
         kernel=read_numbers({name: _SYS / name.replace(".", "/") for name in NODE_SYSCTLS}),
         rp_filter_drops=drops,

@@ -12,7 +12,9 @@ import pytest
 
 from crier.diagnosis.diagnose import diagnose
 from crier.inspect.speaker_documents import GatewayStatus, KernelRoute, SpeakerInterface
-from tests.crier_cli.builders import change_documents, cluster
+from tests.crier.diagnosis.builders import with_host
+from tests.crier.diagnosis.findings import problems
+from tests.crier_cli.builders import NODES, change_documents, cluster
 
 ROUTES = (
     KernelRoute(network="10.20.30.0/24", interface="eth0"),
@@ -47,3 +49,24 @@ def test_the_finding_follows_the_state_of_the_gateway(state, host, expected):
     for finding, (severity, words) in zip(found, expected, strict=True):
         assert finding.severity == severity
         assert words in f"{finding} {finding.remedy}"
+
+
+@pytest.mark.parametrize(
+    ("works", "family", "pool_with_gateway", "severities"),
+    [
+        pytest.param((False, True, True), "IPv4", "", ["error"], id="only the owner lacks it"),
+        pytest.param((False, False, True), "IPv4", "", ["warning"], id="another node, too"),
+        pytest.param((False, False, False), "IPv4", "", [], id="a LAN without a router"),
+        pytest.param((True, False, True), "IPv4", "", [], id="a node without a VIP"),
+        pytest.param((False, True, True), "IPv6", "", [], id="the other family"),
+        pytest.param((False, True, True), "IPv4", "default", [], id="the pool has a gateway"),
+        pytest.param((False, True, True), "IPv4", "other", ["error"], id="another pool has one"),
+    ],
+)
+def test_an_owner_needs_the_default_gateway_that_others_have(works, family, pool_with_gateway, severities):
+    gateways = (GatewayStatus(pool_with_gateway, "10.20.30.254/24", "eth0", "active"),)
+    state = change_documents(cluster(placed={"web": "iris1"}), gateways=gateways if pool_with_gateway else ())
+    for node, has_gateway in zip(NODES, works, strict=True):
+        state = with_host(state, node, has_default_gateway={family: has_gateway})
+    assert [each.severity for each in problems(state)] == severities
+    assert all(str(each).startswith("iris1: has no working IPv4 default route") for each in problems(state))

@@ -63,6 +63,7 @@ def test_a_large_table_is_read_only_in_part(node: str, monkeypatch: pytest.Monke
     netns.ip(node, *(f"route add 10.{at // 256}.{at % 256}.0/24 via 192.0.2.1" for at in range(2000)))
     routes = netns.inside(node, kernel_tables.list_routes)
     assert sum(route.network.version == 4 for route in routes) == 10
+    assert "IPv4" not in netns.inside(node, kernel_tables.check_default_gateways)
 
 
 def test_only_neighbours_with_a_mac_address_are_listed(node: str) -> None:
@@ -95,3 +96,28 @@ def test_a_client_that_gets_no_answer_is_half_open(node: str, client: str) -> No
             lambda found: found == {ip_address(client)},
         )
         assert netns.inside(node, lambda: kernel_tables.list_half_open(7947)) == set()
+
+
+DEFAULT = "route add default via 192.0.2.1"
+
+
+@pytest.mark.parametrize(
+    ("commands", "families"),
+    [
+        (["route add 10.0.0.0/8 via 192.0.2.1", "route add unreachable default"], []),
+        ([DEFAULT], ["IPv4"]),
+        (["route add default via 2001:db8::1"], ["IPv6"]),
+        (["route add default via 2001:db8::1", "neigh add 2001:db8::1 dev eth0 nud failed"], []),
+        ([DEFAULT, "neigh add 192.0.2.1 dev eth0 nud failed"], []),
+        ([DEFAULT, "neigh add 192.0.2.1 dev eth0 nud incomplete"], []),
+        ([DEFAULT, "neigh add 192.0.2.9 dev eth0 nud failed"], ["IPv4"]),
+        (["route add 0.0.0.0/1 dev eth0"], ["IPv4"]),
+        ([f"{DEFAULT} table 100"], ["IPv4"]),
+        ([f"{DEFAULT} table 2005"], []),
+        ([f"{DEFAULT} table 100 protocol 77"], []),
+    ],
+)
+def test_a_default_gateway_needs_a_route_and_no_failed_neighbor(node: str, commands, families) -> None:
+    netns.ip(node, *commands)
+    works = netns.inside(node, lambda: kernel_tables.check_default_gateways(ignored_protocol=77))
+    assert works == {family: family in families for family in ("IPv4", "IPv6")}
