@@ -83,7 +83,7 @@ class NodeLine:
     away: bool = False
     """True if the speaker does not run, for example during an update, but the node keeps its VIPs."""
     hung: bool = False
-    """True if that speaker has vanished unannounced.  The node keeps only VIPs that no other can serve."""
+    """True if that speaker has vanished unannounced.  The node can still have VIPs that work there."""
 
     @property
     def is_reached_by_all(self) -> bool:

@@ -194,4 +194,4 @@ def plan_rebalancing(
         if vip.owner and (vip.health == "ok" or (vip.health == "unknown" and vip.answering == (vip.owner,)))
     }
     usable = {node.name for node in nodes if node.is_reached_by_all and not node.draining}
-    return find_moves(cluster, owners, usable)
+    return find_moves(cluster, owners, usable - cluster.failing_vips.keys())

@@ -131,6 +131,14 @@ class ClusterState:
         return {speaker.node: speaker.host for speaker in self.speakers if speaker.host}
 
     @cached_property
+    def failing_vips(self) -> Mapping[str, AbstractSet[str]]:
+        """For each node that fails another speaker's test SYNs, the VIPs that fail through it."""
+        failing: dict[str, set[str]] = {}
+        for test in (each for document in self.speaker_reports.values() for each in document.failed_tests):
+            failing.setdefault(test.node, set()).update(test.addresses)
+        return failing
+
+    @cached_property
     def node_macs(self) -> AbstractSet[str]:
         """The MAC addresses of the nodes."""
         return {each.mac for host in self.host_reports.values() for each in host.interfaces if each.mac}

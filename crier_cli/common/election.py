@@ -14,7 +14,7 @@ The decision's `network_id` identifies the interfaces on which the VIPs are anno
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
@@ -24,7 +24,7 @@ from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptio
 from crier.election.cluster_state import ClusterView, Configuration, find_announcing_nodes, group_by_service
 from crier.election.moves import GroupMember, Move, MoveReason, find_move, find_ready_nodes
 from crier.election.own_addresses import without_foreign_addresses
-from crier.election.owner import find_only_node, find_owner, split_into_tiers
+from crier.election.owner import find_owner, split_into_tiers
 from crier.election.shared_addresses import SharedAddresses
 from crier.election.unready_senders import UnreadySenders
 from crier.inspect.cluster import ClusterState
@@ -81,6 +81,8 @@ class Election:
     """The Unix time at which the cluster was read."""
     failed_targets: Mapping[tuple[str, str], tuple[str, ...]]
     """The nodes through which a test connection fails, by the Service's key and the testing owner."""
+    failing_vips: Mapping[str, Collection[str]]
+    """For each node, the VIPs whose test SYNs fail through it."""
     has_egress: bool = False
     """True if speakers SNAT pods to their Service's VIP (`--egress`).  Such a Service stays announced without
     a ready pod, because its unready pods need their replies.
@@ -99,16 +101,13 @@ class Election:
         cannot serve them, or a node of a better tier can.
         """
         present = next(filter(None, map(self.owners.get, decision.addresses)), None)
-        pod_nodes = self.find_ready_nodes(decision) if present in self.speakers.hung else ()
-        owner = find_owner(
-            self.speakers,
-            decision.candidates,
-            decision.network_id,
-            decision.tiers,
-            present,
-            only_pod_node=find_only_node(pod_nodes),
-        )
-        return owner or ""
+        # Such nodes get no VIP.  Whether the owner loses one depends on tests that only speakers can run.
+        shunned = {*self.speakers.hung, *self._find_failing_nodes(decision)}.difference([present])
+        speakers = replace(self.speakers, hung=shunned)
+        return find_owner(speakers, decision.candidates, decision.network_id, decision.tiers, present) or ""
+
+    def _find_failing_nodes(self, decision: ServiceDecision) -> set[str]:
+        return {node for node, vips in self.failing_vips.items() if {*decision.addresses}.intersection(vips)}
 
     def find_ready_nodes(self, decision: ServiceDecision) -> frozenset[str]:
         """Return the nodes with ready pods of a Service, and of those that share its addresses."""
@@ -194,7 +193,10 @@ class Election:
 
     def why_cannot_serve(self, decision: ServiceDecision, node: str) -> str:
         """Return why the candidate `node` cannot serve a Service at the moment; "" if it can."""
-        return self.speakers.check_serving(node, decision.network_id).value
+        if node in self._find_failing_nodes(decision):
+            return "test connections through it fail"
+        is_kept = node in self.speakers.hung and node in map(self.owners.get, decision.addresses)
+        return "" if is_kept else self.speakers.check_serving(node, decision.network_id).value
 
     def explain_unable_candidates(self, decision: ServiceDecision) -> str:
         """Return why each candidate cannot serve a Service, for those that cannot."""
@@ -273,9 +275,9 @@ def elect(cluster: ClusterState) -> Election:
     shared = SharedAddresses()
     for key, planned_service in planned.services.items():
         shared.put(key, planned_service.addresses)
-    owners, failed = _read_owners(cluster), find_failed_move_targets(cluster)
+    owners, failed, failing = _read_owners(cluster), find_failed_move_targets(cluster), cluster.failing_vips
     return Election(
-        view, options, planned, speakers, faults, owners, shared, cluster.read_at, failed, has_egress
+        view, options, planned, speakers, faults, owners, shared, cluster.read_at, failed, failing, has_egress
     )
 
 

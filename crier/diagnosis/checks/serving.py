@@ -87,6 +87,32 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
     return None
 
 
+@check("test-syns", needs=["speakers"])
+def failed_tests(survey: Survey) -> Iterator[Finding]:
+    """Report the nodes through which VIPs fail.  That is an error if one of these VIPs had to stay."""
+    for node in sorted(survey.existing_nodes.intersection(survey.cluster.failing_vips)):
+        failing = sorted(survey.cluster.failing_vips[node])
+        owned = {vip.address for vip in survey.vips if vip.owner == node}
+        stuck, rest = sorted(owned.intersection(failing)), sorted(owned.difference(failing))
+        kept = {"had to stay although they fail": stuck, "still there, working or untestable": rest}
+        yield Finding(
+            "error" if stuck else "warning",
+            f"test SYNs to {short_list(failing) or 'VIPs'} fail through it, but work through another node",
+            tcpdump_remedy("see where they end", node, *(("host", failing[0]) if failing else ("tcp",))),
+            (*make_subjects("Node", node), *make_subjects("Address", *stuck)),
+            grade="possible",
+            about=node,
+            evidence="; ".join(f"{words}: {short_list(vips)}" for words, vips in kept.items() if vips),
+            causes=(
+                "a firewall (FORWARD) or ip_forward=0 stops the packets",
+                "kube-proxy's rules are flushed, or stale without the API server",
+                "its routes to the pods are missing",
+                "its own pods of a Local Service fail",
+            ),
+            symptom=Symptom.NODE_SILENT,
+        )
+
+
 @check("other-hosts", needs=["ipaddresspools"])
 def other_hosts(survey: Survey) -> Iterator[Finding]:
     """Report pools that contain the address of a known host, such as a gateway or BGP peer.

@@ -13,11 +13,16 @@ from dataclasses import replace
 
 import pytest
 
+from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.diagnose import diagnose
-from crier.inspect.speaker_documents import CannotServe, KernelRoute
+from crier.diagnosis.spread import plan_rebalancing
+from crier.inspect.speaker_documents import CannotServe, FailedTest, KernelRoute, SpeakerMember
 from crier.kube.model.node_facts import NodeFacts
-from tests.crier.diagnosis.builders import with_host
-from tests.crier_cli.builders import change_documents, cluster
+from crier_cli.simulate import simulate
+from tests.crier.diagnosis.builders import WEB, with_host
+from tests.crier.diagnosis.findings import problems
+from tests.crier_cli.builders import NODES, change_documents, cluster
+from tests.speaker.controlplane.builders import ad_object, on_node
 
 
 @pytest.mark.parametrize(
@@ -53,3 +58,40 @@ def test_a_node_that_is_passed_over_needs_no_route(owner: str, is_problem: bool)
     state = with_host(cluster(placed={"web": owner}), "iris2", routes=(KernelRoute("192.0.2.0/24", "eth0"),))
     state = change_documents(state, cannot_serve=lambda node: faults if node == "iris2" else ())
     assert any(each.is_problem for each in diagnose(state) if each.check == "routes") == is_problem
+
+
+def with_failing_node(state, node="iris1"):
+    failed = (FailedTest(node, (WEB,)),)
+    return change_documents(state, failed_tests=lambda witness: failed if witness == "iris3" else ())
+
+
+@pytest.mark.parametrize(("owner", "severity"), [("iris2", "warning"), ("iris1", "error")])
+def test_a_node_that_fails_test_syns_is_named_with_the_vips_that_stay(owner: str, severity: str) -> None:
+    state = cluster({"web": (WEB,), "dns": ("10.20.30.2",)}, placed={"web": owner, "dns": "iris1"})
+    (finding,) = problems(with_failing_node(state))
+    assert (finding.about, finding.severity) == ("iris1", severity)
+    assert "FORWARD" in str(finding)
+    assert "untestable: 10.20.30.2" in finding.evidence
+    assert (f"had to stay although they fail: {WEB}" in finding.evidence) == (owner == "iris1")
+    assert not problems(with_failing_node(state, "deleted"))
+
+
+def test_no_prediction_returns_a_vip_to_a_preferred_node_that_fails() -> None:
+    prefers = ad_object(preferredNodeSelectors=[{"weight": 1, "preference": on_node("iris1")[0]}])
+    state = cluster(placed={"web": "iris1"}, owners={WEB: "iris2"}, l2_advertisements=(prefers,))
+    (shift,) = simulate(with_failing_node(state), "drain", "iris2").shifts
+    assert (shift.before, shift.after) == ("iris2", "iris3")
+
+
+def test_rebalancing_leaves_a_failing_node_empty() -> None:
+    services = {f"web{number}": (f"10.20.30.{number}",) for number in range(1, 7)}
+    survey = Survey(with_failing_node(cluster(services, placed=dict.fromkeys(services, "iris2"))))
+    assert {move.after for move in plan_rebalancing(survey.cluster, survey.vips, survey.nodes)} == {"iris3"}
+
+
+def test_a_vip_that_the_speakers_leave_with_a_crashed_speaker_is_predicted_there() -> None:
+    crashed = SpeakerMember("iris1", away=True, hung=True)
+    members = (crashed, *(SpeakerMember(name, reachable=True) for name in NODES[1:]))
+    state = change_documents(cluster(placed={"web": "iris1"}), members=members)
+    (shift,) = simulate(state, "drain", "iris1").shifts
+    assert (shift.before, shift.outcome) == ("iris1", "moves")

@@ -25,7 +25,7 @@ from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import BalancingStatus, EgressStatus, KernelRoute
+from crier.inspect.speaker_documents import BalancingStatus, EgressStatus, FailedTest, KernelRoute
 from crier.kube.model.service import ServicePort
 from crier.kube.model.timestamps import format_time
 from crier.ops.containment import Failure
@@ -85,6 +85,9 @@ ERRORS: dict[str, Callable[[], ClusterState]] = {
     ),
     "routes.subnet_edges": lambda: with_host(
         cluster({"web": ("10.20.30.0",)}), "iris1", routes=(KernelRoute("10.20.30.0/24", "eth0"),)
+    ),
+    "serving.failed_tests": lambda: change_documents(
+        cluster(placed={"web": "iris1"}), failed_tests=(FailedTest("iris1", (WEB,)),)
     ),
     "nodes.same_address": lambda: with_same_address(cluster(answering={WEB: NODES})),
     # No pod has a port named "tls".

@@ -21,6 +21,7 @@ from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import (
     BgpPlacement,
     Connection,
+    FailedTest,
     HinderedServices,
     KeepingStatus,
     ServicePlacement,
@@ -97,6 +98,9 @@ PORTS = ServicePort("TCP", 80, "a"), ServicePort("TCP", 443, "b")
 TWO_PORTS = with_service_ports(HEALTHY, *PORTS)
 HINDERED = change_documents(HEALTHY, vips=(), unannounced=(HinderedServices("a reason", "", "", (KEY,)),))
 UNTESTED = replace(HEALTHY, speakers=tuple(add_result(each, None, "timeout") for each in HEALTHY.speakers))
+LEFT = change_documents(
+    cluster(owners={WEB: "iris2"}, **ON_IRIS1), failed_tests=(FailedTest("iris1", (WEB,)),)
+)
 # The cluster, the name of a step, and a pattern for the state and the text of each step with that name.
 STEPS = {
     "leases": (FROM_LAN, "dhcp", ["ok leased from *web", "ok a lease is requested *web"]),
@@ -134,6 +138,8 @@ STEPS = {
     "a user's choice": (PINNED, "node", ["ok iris1: a user has chosen it*"]),
     "the controller's choice": (HEALTHY, "node", ["ok iris1: the controller placed the addresses there"]),
     "a dead choice": (cluster(dead=["iris1"], **ON_IRIS1), "node", ["*its speaker is not reachable*"]),
+    "a failing choice": (LEFT, "node", ["ok iris2: *on iris1, but test connections through it fail"]),
+    "a failing node has not returned": (LEFT, "layer 2", ["ok 3 candidates*"]),
     "a drained choice": (cluster(drains={"iris1": "*"}, **ON_IRIS1), "node", ["*drains it*"]),
     "an unknown choice": (cluster(placed={"web": "far"}), "node", ["warn *there is no node far*", "ok *"]),
     "a preferred node": (cluster(l2_advertisements=(PREFERS,), **ON_IRIS1), "node", ["*Selectors prefers*"]),
