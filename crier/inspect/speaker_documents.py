@@ -698,7 +698,7 @@ class HostDocument(msgspec.Struct, frozen=True):
     rp_filter_drops: int | None = None
     """Number of packets that reverse path filtering has dropped; None if the speaker is older."""
     time: float = 0.0
-    has_default_gateway: dict[str, bool] = {}
+    has_gateway: dict[str, bool] = {}
     """For `IPv4` and `IPv6`, if known: whether a default route works, besides those of pools' gateways."""
 
     def sysctl(self, interface: str, name: str) -> int:

@@ -21,7 +21,7 @@ from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from crier.net import netlink
 from crier.net.kernel_messages import change, dump, encode
-from crier.net.kernel_tables import RTPROT_CRIER as RTPROT_CRIER  # noqa: PLC0414
+from crier.net.kernel_tables import RTPROT_CRIER as RTPROT_CRIER
 from crier.net.kernel_tables import dump_routes
 from crier.net.netlink import ROUTING
 

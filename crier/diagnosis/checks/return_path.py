@@ -105,7 +105,7 @@ def find_attached_interfaces(routes: Iterable[KernelRoute], hosts: Collection[st
 
 @check("return-path")
 def return_path(survey: Survey) -> Iterator[Finding]:
-    """Report invalid annotations, gateways that nodes lack or cannot use, and asymmetric return paths."""
+    """Report invalid gateway annotations, gateways that nodes cannot use, and asymmetric return paths."""
     for name, pool in survey.cluster.pools.items():
         if why := explain_invalid_gateways(pool.gateways):
             remedy = survey.advise_editing("ipaddresspool", name, "correct the annotation")
@@ -114,28 +114,25 @@ def return_path(survey: Survey) -> Iterator[Finding]:
             yield Finding("warning", f"pool {name}: {why}", remedy, subjects, grade="seen")
     yield from merge_findings("Node", _find_unusable_gateways(survey))
     yield from merge_findings("Node", _find_asymmetries(survey))
-    for family in ("IPv4", "IPv6"):
-        yield from merge_findings("Node", _find_owners_without_gateway(survey, family))
 
 
-def _find_owners_without_gateway(survey: Survey, family: str) -> Iterator[tuple[str, Finding]]:
-    """Yield each owner without the default gateway that other candidates have."""
-    cluster, is_ipv6 = survey.cluster, family == "IPv6"
-    works = {node: host.has_default_gateway.get(family) for node, host in cluster.host_reports.items()}
-    with_gateway = {node for node in works if works[node]}
-    without = {node for node in cluster.speaker_reports if works.get(node) is False}
-    for node in sorted(without) if with_gateway else ():
-        active = [each for each in cluster.speaker_reports[node].gateways if each.state == "active"]
-        owned = (vip for vip in survey.vips if vip.owner == node and (":" in vip.address) == is_ipv6)
-        by_default_route = (vip for vip in owned if not find_gateway(active, vip))
-        if vips := [vip for vip in by_default_route if any(each in vip.candidates for each in with_gateway)]:
-            is_alone = not any(each in vips[0].candidates for each in without - {node})
-            text = f"has no working {family} default route, unlike other nodes, so routed clients fail"
-            words = "restore the route, or the path to its gateway"
-            remedy = node_remedy(words, node, "ip", "-6" if is_ipv6 else "-4", "route", "show", "default")
-            fault = Finding("error" if is_alone else "warning", text, remedy, grade="seen")
-            scope = frozenset(vip.address for vip in vips)
-            yield node, replace(fault, explains=Symptom.CLIENTS_FAIL, scope=scope)
+@check("default-gateway")
+def default_gateway(survey: Survey) -> Iterator[Finding]:
+    """Report owners without the default gateway that other candidates have."""
+    reports = survey.cluster.speaker_reports
+    for family, flag in (("IPv4", "-4"), ("IPv6", "-6")):
+        works = {node: each.has_gateway.get(family) for node, each in survey.cluster.host_reports.items()}
+        without = [node for node in reports if works.get(node) is False]
+        for node in without if any(works.values()) else ():
+            active = [each for each in reports[node].gateways if each.state == "active"]
+            owned = (vip for vip in survey.vips if vip.owner == node and not find_gateway(active, vip))
+            of_family = (vip for vip in owned if (":" in vip.address) == (family == "IPv6"))
+            if scope := frozenset(vip.address for vip in of_family if any(map(works.get, vip.candidates))):
+                text = f"has no working {family} default route, unlike other nodes, so routed clients fail"
+                remedy = node_remedy("restore it, or the path to its gateway", node, "ip", flag, "route")
+                fault = Finding("error" if without == [node] else "warning", text, remedy, grade="seen")
+                fault = replace(fault, explains=Symptom.CLIENTS_FAIL, scope=scope)
+                yield from merge_findings("Node", [(node, fault)])
 
 
 def _group_addresses(survey: Survey) -> dict[tuple[str, bool], list[VipLine]]:

@@ -117,7 +117,7 @@ async def document(
         kube_proxy=kube_proxy,
         gossip=tuple(replace(port, mac=neighbours.macs.get(port.address, "")) for port in ports),
         routes=tuple(routes),
-        has_default_gateway=gateways,
+        has_gateway=gateways,
         realtime_refused=settings.realtime and not is_realtime(os.getppid()),  # the parent is the data plane
         kernel=read_numbers({name: _SYS / name.replace(".", "/") for name in NODE_SYSCTLS}),
         rp_filter_drops=drops,

@@ -67,6 +67,6 @@ def test_an_owner_needs_the_default_gateway_that_others_have(works, family, pool
     gateways = (GatewayStatus(pool_with_gateway, "10.20.30.254/24", "eth0", "active"),)
     state = change_documents(cluster(placed={"web": "iris1"}), gateways=gateways if pool_with_gateway else ())
     for node, has_gateway in zip(NODES, works, strict=True):
-        state = with_host(state, node, has_default_gateway={family: has_gateway})
+        state = with_host(state, node, has_gateway={family: has_gateway})
     assert [each.severity for each in problems(state)] == severities
     assert all(str(each).startswith("iris1: has no working IPv4 default route") for each in problems(state))
