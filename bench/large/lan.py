@@ -234,15 +234,12 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
             figures.append(Figure(f"{event}: VIPs of other nodes that have moved", len(moved), "", 0))
             await settle()
             continue
-        # Among many nodes, a crashed speaker needs so long to return that its node counts as hung.
-        moved = seen.moved.keys() - (() if action is update else own)
+        moved = seen.moved.keys() - (own if action is power_off else ())
         limit = None if action is power_off else 0  # after a failure, owners repeat their announcements
         figures += [
             Figure(f"{event}: VIPs that move for no reason", len(moved), "", 0),
             Figure(f"{event}: VIPs of other nodes that are announced", len(seen.announced - own), "", limit),
         ]
-        if action is crash:
-            await settle()
     last = max(seen.moved.get(vip, float("inf")) for vip in own)
     pid = cluster.speaker(crowd.REAL[0]).pid
     peaks = [objects.read_peak(each) for each in (pid, *descendants(pid))]
