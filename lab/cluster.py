@@ -351,6 +351,17 @@ class Cluster:
         namespace = self.lan.nodes[name].netns
         self.processes.start(f"datapath-{name}", self._datapath_command(name), namespace=namespace)
 
+    async def restart_datapath(self, name: str) -> None:
+        """Restart the kube-proxy of a node, or the network plugin that replaces it."""
+        if self.settings.plugin is not None:
+            await self.start_plugin(name)
+            return
+        proxy = self.processes.all[f"datapath-{name}"]
+        proxy.expected = True
+        proxy.send(signal.SIGTERM)
+        await proxy.wait(STOP_TIMEOUT)
+        self.start_datapath(name)
+
     async def start_plugin(self, name: str) -> None:
         """Start the network plugin of a node, and wait until it serves.  If it runs, end it first."""
         if (running := self.processes.all.get(f"datapath-{name}")) is not None:
@@ -496,7 +507,7 @@ class Cluster:
         self.kubelet.api.merge(lease, {"spec": {"holderIdentity": ""}})
 
     def power_off(self, node: str) -> None:
-        for process in self._on(node):
+        for process in self.list_processes(node):
             process.expected = True
         self.lan.power_off(node)
         self.processes.reap()
@@ -504,7 +515,7 @@ class Cluster:
 
     async def power_on(self, node: str) -> None:
         """Boot a node, and wait until its pods serve."""
-        for process in tuple(self._on(node)):
+        for process in tuple(self.list_processes(node)):
             await process.wait(STOP_TIMEOUT)  # a busy machine needs a moment to end the killed ones
         self.lan.power_on(node)
         # A kubelet reports first that the containers are not running.
@@ -515,7 +526,7 @@ class Cluster:
         await self._wait_for(f"the pods on {node}", lambda: backend.has_logged("serving"))
         await trio.to_thread.run_sync(self.kubelet.set_pods_ready, node, True)
 
-    def _on(self, node: str) -> Iterable[LabProcess]:
+    def list_processes(self, node: str) -> Iterable[LabProcess]:
         """Return the processes of a node."""
         return (p for name, p in self.processes.all.items() if name.endswith(f"-{node}"))
 

@@ -6,7 +6,6 @@ and end times to the history that the checker reads.
 
 from __future__ import annotations
 
-import signal
 import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -17,6 +16,7 @@ from typing import Final, assert_never
 
 import trio
 
+from lab import illnesses
 from lab.cluster import STOP_TIMEOUT
 from lab.host import netns
 from lab.nemesis.cluster import NemesisCluster
@@ -135,7 +135,12 @@ class Actions:
                 await trio.sleep(event.seconds)
                 cluster.start_speaker(node)
             case Kind.PROXY:
-                await self._restart_proxy(node)
+                await cluster.restart_datapath(node)
+            case Kind.NO_FORWARDING | Kind.NO_API:
+                illness = illnesses.Illness[event.kind.name]
+                await illnesses.cause(cluster, node, illness)
+                await trio.sleep(event.seconds)
+                await illnesses.repair(cluster, node, illness)
             case _:
                 assert_never(event.kind)
 
@@ -183,14 +188,3 @@ class Actions:
         await trio.to_thread.run_sync(begin, limiter=self._switch)
         await trio.sleep(seconds)
         await trio.to_thread.run_sync(end, limiter=self._switch)
-
-    async def _restart_proxy(self, node: str) -> None:
-        """Restart the node's kube-proxy, or the network plugin that replaces it."""
-        if self._cluster.network.plugin:
-            await self._cluster.start_plugin(node)
-            return
-        proxy = self._cluster.processes.all[f"datapath-{node}"]
-        proxy.expected = True
-        proxy.send(signal.SIGTERM)
-        await proxy.wait(STOP_TIMEOUT)
-        self._cluster.start_datapath(node)

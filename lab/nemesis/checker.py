@@ -32,6 +32,8 @@ UDP_MOVE_GRACE_PERIOD: Final = 3.0
 """Seconds after --connection-wait within which a UDP flow must have left a silent node."""
 FIRST_PACKET_TIMEOUT: Final = 1.5
 """Seconds within which a pod's first packet must reach the switch.  Its node may repeat an ARP request."""
+TEST_TIME: Final = 4.0
+"""Seconds for which a speaker compares two nodes with test SYNs before it moves a VIP."""
 
 
 def find_harm(history: History, health: Health) -> Iterator[Harm]:
@@ -73,6 +75,7 @@ class _Checker:
         yield from self._judge_first_packets(flows)
         yield from find_strayed_flows(flows.values(), history, self._health)
         yield from find_hasty_reports(history, self._health)
+        yield from self._judge_forced_moves()
         for state in history.vip_states:
             if not is_settled(state, self._network):
                 owners = ", ".join(state.owners) or "no node"
@@ -80,6 +83,15 @@ class _Checker:
                 yield Harm(state.at, HarmKind.UNSETTLED, detail)
         for exited in history.unexpected_exits:
             yield Harm(exited.at, HarmKind.DIED, f"{exited.program}:\n{exited.last_lines}")
+
+    def _judge_forced_moves(self) -> Iterator[Harm]:
+        """Yield a harm for each VIP that test SYNs have moved off a node without a fault."""
+        for at, vip, node in self._history.forced_moves:
+            tests, health = (at - TEST_TIME, at), self._health
+            is_booting = any(span.overlaps(*tests) for span in health.list_boots(node))
+            has_pods = not is_booting and not health.has_evicted_pod(node, *tests, is_udp=False)
+            if has_pods and health.is_healthy(node, *tests):
+                yield Harm(at, HarmKind.NEEDLESS_MOVE, f"{vip} has left {node}")
 
     def _judge_first_packets(self, flows: Mapping[int, Flow]) -> Iterator[Harm]:
         """Yield the harm of pods' flows that have left with a wrong source address, or not at all."""

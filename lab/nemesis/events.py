@@ -68,6 +68,10 @@ class Kind(StrEnum):
     """A user moves the VIPs of a Service to the node."""
     FLOOD = "flood"
     """The switch sends all frames to all ports."""
+    NO_FORWARDING = "no-forwarding"
+    """The node's firewall drops what it should forward."""
+    NO_API = "no-api"
+    """The node loses the API server."""
 
 
 class EventProfile(NamedTuple):
@@ -82,6 +86,8 @@ class EventProfile(NamedTuple):
     silent node.
     """
     starts_programs: bool = False
+    extra_seconds: float = 0.0
+    """Is added to the duration, so that the speakers have the time to act."""
 
 
 PROFILES: Final[Mapping[Kind, EventProfile]] = {
@@ -98,6 +104,8 @@ PROFILES: Final[Mapping[Kind, EventProfile]] = {
     Kind.PROXY: EventProfile(2, ("programs",), 0, starts_programs=True),
     Kind.MOVE: EventProfile(25, (), 0),
     Kind.FLOOD: EventProfile(3, ("switch",), 1),
+    Kind.NO_FORWARDING: EventProfile(3, ("pods",), 1, extra_seconds=5),
+    Kind.NO_API: EventProfile(2, ("programs",), 1, extra_seconds=5),
 }
 
 
@@ -133,7 +141,7 @@ def draw_rounds(
 
     Raises LabError if the network allows none of the kinds.
     """
-    impossible = {Kind.MOVE: network.bgp, Kind.FLOOD: not network.floods}
+    impossible = {Kind.MOVE: network.bgp, Kind.FLOOD: not network.floods, Kind.NO_FORWARDING: network.plugin}
     possible = [kind for kind in Kind if kind in kinds and not impossible.get(kind)]
     if not possible:
         raise LabError(f"the network of seed {seed} allows none of these events: {', '.join(kinds)}")
@@ -172,7 +180,7 @@ def _draw_event(rng: random.Random, network: Network, kind: Kind, at: float) -> 
         at,
         kind,
         "" if kind is Kind.FLOOD else rng.choice(network.nodes),
-        round(rng.choice((even, short)), 2) if longest else 0.0,
+        round(PROFILES[kind].extra_seconds + rng.choice((even, short)), 2) if longest else 0.0,
         rng.choice(SERVICES).name if kind is Kind.MOVE else "",
         rng.choice((0.02, 0.1, 0.3)) if kind is Kind.LOSSY else 0.0,
     )

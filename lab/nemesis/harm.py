@@ -26,6 +26,7 @@ class HarmKind(StrEnum):
     LOST_SYN = "a new connection has needed a second SYN during a planned reboot"
     STRAYED = "a UDP flow has not returned to its node after a hiccup"
     HASTY_REPORT = "a node was reported as down during a hiccup"
+    NEEDLESS_MOVE = "test SYNs have moved a VIP off a healthy node"
     WRONG_SOURCE = "a pod has sent from another address than that of its Service"
     UNSETTLED = "at rest, a VIP has not one owner that serves it"
     LATE_FAILOVER = "a VIP has not failed over in time, although another node could take it"

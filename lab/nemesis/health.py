@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from itertools import pairwise
+from itertools import pairwise, starmap
 from typing import Final, NamedTuple
 
 from lab.nemesis.events import Event, Kind
@@ -29,7 +29,9 @@ second.
 """
 RECONNECT_TIME: Final = 2.0
 """Seconds in which two speakers find each other and test their paths, also on a busy machine."""
-FAULTS: Final = frozenset([Kind.PAUSE, Kind.UNPLUG, Kind.CUT, Kind.LOSSY, Kind.POWER, Kind.PODS])
+FAULTS: Final = frozenset(
+    [Kind.PAUSE, Kind.UNPLUG, Kind.CUT, Kind.LOSSY, Kind.POWER, Kind.PODS, Kind.NO_FORWARDING]
+)
 """The events that make a node unhealthy.  During all other events, the node must lose no packet."""
 
 
@@ -90,7 +92,15 @@ class Health:
         unplugged = (
             Span(begin, end + NEIGHBOR_TIME) for begin, end in self.list_event_spans(node, Kind.UNPLUG)
         )
-        return [*self.list_event_spans(node, *FAULTS), *unplugged]
+        # A stale view harms only if pods change meanwhile.
+        changes = [(each.cordoned, each.uncordoned) for each in self._history.reboots]
+        changes += [(each.begin, each.end) for each in self._restarts if each.event.kind is Kind.POWER]
+        misled = (span for span in self._list_stale_views(node) if any(starmap(span.overlaps, changes)))
+        return [*self.list_event_spans(node, *FAULTS), *unplugged, *misled]
+
+    def _list_stale_views(self, node: str) -> list[Span]:
+        """Return the periods in which a node had no news from the API.  TCP's backoff can double each."""
+        return [Span(begin, 2 * end - begin) for begin, end in self.list_event_spans(node, Kind.NO_API)]
 
     def list_event_spans(self, node: str, *kinds: Kind) -> list[Span]:
         """Return the periods in which events of these kinds affected a node."""

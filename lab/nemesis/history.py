@@ -184,6 +184,14 @@ class DownReport(NamedTuple):
     node: str
 
 
+class ForcedMove(NamedTuple):
+    """A speaker's decision that a VIP leaves a node, because test SYNs fail through that node."""
+
+    at: float
+    vip: str
+    node: str
+
+
 class CpuLoad(NamedTuple):
     """The share of the machine's processor time (`busy`) that was used in a round of this many `events`."""
 
@@ -217,4 +225,5 @@ class History:
     vip_states: list[VipState] = field(default_factory=list)
     unexpected_exits: list[UnexpectedExit] = field(default_factory=list)
     down_reports: list[DownReport] = field(default_factory=list)
+    forced_moves: list[ForcedMove] = field(default_factory=list)
     loads: list[CpuLoad] = field(default_factory=list)

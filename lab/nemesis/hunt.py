@@ -35,6 +35,7 @@ from lab.nemesis.history import (
     CpuLoad,
     DownReport,
     FlowStart,
+    ForcedMove,
     Heartbeat,
     History,
     LostDatagram,
@@ -108,6 +109,10 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
         _read_records(program.log, history)
     for node in history.network.nodes:
         history.down_reports += _read_down_reports(cluster.speaker(node).log, node)
+        failures = _read_log(cluster.speaker(node).log, "node_fails_tests")
+        history.forced_moves += (
+            ForcedMove(at, each["vip"], each["node"]) for at, each in failures if each["to"]
+        )
 
 
 async def _pause_owners(cluster: NemesisCluster, actions: Actions) -> None:
@@ -163,13 +168,19 @@ async def _wait_until_settled(cluster: NemesisCluster, timeout: float) -> None:
 
 def _read_down_reports(log: Path, reporter: str) -> Iterator[DownReport]:
     """Yield each node that a speaker has added to its report, according to its log."""
-    clock_offset, reported = time.time() - time.monotonic(), set[str]()
+    reported = set[str]()
+    for at, entry in _read_log(log, "down_nodes_reported"):
+        yield from (DownReport(at, reporter, node) for node in entry["nodes"] if node not in reported)
+        reported = set(entry["nodes"])
+
+
+def _read_log(log: Path, event: str) -> Iterator[tuple[float, dict[str, Any]]]:
+    """Yield the monotonic time and the fields of each entry about this event in a speaker's log."""
+    clock_offset = time.time() - time.monotonic()
     for line in log.read_text(encoding="utf-8", errors="replace").splitlines():
-        if '"down_nodes_reported"' in line:
+        if f'"{event}"' in line:
             entry = json.loads(line)
-            at = datetime.fromisoformat(entry["ts"]).timestamp() - clock_offset
-            yield from (DownReport(at, reporter, node) for node in entry["nodes"] if node not in reported)
-            reported = set(entry["nodes"])
+            yield datetime.fromisoformat(entry["ts"]).timestamp() - clock_offset, entry
 
 
 def _read_records(log: Path, history: History) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Literal
 
 from lab.errors import LabError
 from lab.host import netns
@@ -98,8 +98,17 @@ class PodNetwork:
         self._api.merge(
             f"/api/v1/nodes/{node}", {"spec": {"podCIDR": ranges_of(node)[0], "podCIDRs": ranges_of(node)}}
         )
+        self.change_routes(node, "add")
+        netns.nft(hosts[node].netns, render_masquerading(hosts.values()))
+        for pod in [each for each in self._plugged if each.node == node]:
+            netns.delete(pod.netns)
+            self.plug_in(pod)
+
+    def change_routes(self, node: str, verb: Literal["add", "delete"]) -> None:
+        """Add or delete a node's routes to the pods of the other nodes."""
+        hosts = self._lan.nodes
         routes = (
-            f"route add {network} via {address}"
+            f"route {verb} {network} via {address}"
             for other in hosts.values()
             if other.name != node
             for network, address in zip(
@@ -107,10 +116,6 @@ class PodNetwork:
             )
         )
         netns.ip(hosts[node].netns, *routes)
-        netns.nft(hosts[node].netns, render_masquerading(hosts.values()))
-        for pod in [each for each in self._plugged if each.node == node]:
-            netns.delete(pod.netns)
-            self.plug_in(pod)
 
     def start(self, name: str, node: str, app: str) -> Pod:
         pod = self.schedule(name, node, app)

@@ -15,7 +15,7 @@ import pytest
 from lab.nemesis import report
 from lab.nemesis.events import Kind
 from lab.nemesis.harm import HarmKind
-from lab.nemesis.history import DownReport, UnexpectedExit, VipState
+from lab.nemesis.history import DownReport, ForcedMove, UnexpectedExit, VipState
 from lab.nemesis.verdict import check
 from tests.lab.nemesis.story import VIP, A, B, C, Story
 
@@ -196,6 +196,25 @@ def test_a_node_is_reported_as_down_only_after_the_hiccup_time(silent, at, found
     story.fail(silent, 10, 20)
     story.history.down_reports.append(DownReport(at, reporter=B, node=A))
     assert story.judge() == found
+
+
+@pytest.mark.parametrize(
+    ("kind", "node", "at", "is_needless"),
+    [
+        (Kind.NO_FORWARDING, A, 15, False),
+        (Kind.PODS, A, 21, False),
+        (Kind.NO_FORWARDING, A, 30, True),
+        (Kind.NO_FORWARDING, B, 15, True),
+        (Kind.NO_API, A, 15, True),
+        (Kind.CRASH, A, 15, True),
+        (Kind.PROXY, A, 15, True),
+    ],
+)
+def test_test_syns_move_a_vip_only_off_a_node_with_a_fault(kind, node, at, is_needless):
+    story = Story("TCP")
+    story.act(kind, node, 10, 20)
+    story.history.forced_moves.append(ForcedMove(at, VIP, A))
+    assert story.judge() == [HarmKind.NEEDLESS_MOVE] * is_needless
 
 
 def test_no_program_may_end_by_itself():
