@@ -20,7 +20,7 @@ from crier.ops.settings.duration import parse_seconds
 from lab import router
 from lab.cluster import ClusterSettings, check_machine
 from lab.comparison import metallb
-from lab.demo.report import EGRESS, SCENARIOS, STORY
+from lab.demo.report import EGRESS, KNOWN_SCENARIOS, NO_FORWARDING, STORY
 from lab.demo.run import USAGE_ERROR, Demo, Options, remove
 from lab.demo.scenarios import parse_scenarios
 from lab.errors import LabError, NotPermitted, NotPossible
@@ -81,8 +81,7 @@ def parser() -> argparse.ArgumentParser:
         "--scenario",
         type=_checked(parse_scenarios),
         metavar="NAMES",
-        help=f"all, or some of {', '.join(SCENARIOS)}, {EGRESS}, separated by commas "
-        "(a story of half a minute)",
+        help=f"all, or some of {', '.join(KNOWN_SCENARIOS)}, separated by commas (a story of half a minute)",
     )
     flags.add_argument(
         "--runs",
@@ -190,6 +189,8 @@ def _parse(argv: list[str]) -> argparse.Namespace:
             flags.error(f"--{first} does not work with --{second}")
     if options.compare and EGRESS in (options.scenario or ()):
         flags.error(f"--compare does not work with --scenario {EGRESS}")
+    if NO_FORWARDING in (options.scenario or ()):
+        _prepare_no_forwarding(flags, options)
     if options.record is not None and options.record.is_dir():
         flags.error(f"--record: {options.record} is a directory")
     if options.interactive and not (sys.stdin.isatty() and sys.stdout.isatty()):
@@ -197,6 +198,16 @@ def _parse(argv: list[str]) -> argparse.Namespace:
     if options.interactive and importlib.util.find_spec("blessed") is None:
         flags.error("--interactive needs the Python package blessed: pipx inject crier-lb blessed")
     return options
+
+
+def _prepare_no_forwarding(flags: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    """Choose Services that test SYNs can check, and refuse a cluster in which clients would not recover."""
+    options.services = options.services or parse_services("web,web6")
+    if options.nodes < 3 or not all(service.port("TCP") for service in options.services):
+        flags.error(f"--scenario {NO_FORWARDING} needs three nodes, and Services with a TCP port")
+    for flag in ("bgp", "compare", "balance"):
+        if getattr(options, flag):
+            flags.error(f"--{flag} does not work with --scenario {NO_FORWARDING}")
 
 
 def main(argv: list[str]) -> int:

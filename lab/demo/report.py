@@ -20,6 +20,9 @@ SCENARIOS: Final = ("stop", "kill", "drain", "partition", "power-off", "return",
 """The scenarios of `--scenario all`."""
 EGRESS: Final = "egress"
 """A further scenario.  It changes the cluster for all others: pods keep connections to a server outside."""
+NO_FORWARDING: Final = "no-forwarding"
+"""A further scenario.  It needs three nodes, layer 2, and Services with a TCP port."""
+KNOWN_SCENARIOS: Final = (*SCENARIOS, EGRESS, NO_FORWARDING)
 STORY: Final = ("power-off", "return", "hiccup", "drain", "update")
 """The scenarios of a demo without `--scenario`."""
 

@@ -18,12 +18,15 @@ from typing import Final
 
 import trio
 
+from lab import illnesses
 from lab.client.prober import Prober, VipView
 from lab.cluster import Cluster
 from lab.demo.observe import Observer, Snapshot, find_client_problem, find_misplaced_vip, find_problem
 from lab.demo.outgoing import Outgoing
 from lab.demo.report import (
     EGRESS,
+    KNOWN_SCENARIOS,
+    NO_FORWARDING,
     SCENARIOS,
     EventResult,
     OutgoingResult,
@@ -33,6 +36,7 @@ from lab.demo.report import (
 )
 from lab.demo.wire import Tap
 from lab.errors import LabError
+from lab.illnesses import Illness
 from lab.node.kubelet import GRACE
 
 STEADY_TIMEOUT: Final = 60.0
@@ -55,6 +59,7 @@ class Fault(StrEnum):
     CUT = "cut off"
     NO_SPEAKER = "no speaker"
     CORDONED = "cordoned"
+    DROPPING = "drops all"
 
 
 FAULT_SCENARIOS: Final = {
@@ -64,6 +69,7 @@ FAULT_SCENARIOS: Final = {
     "partition": ("{} is cut off, its link stays up", Fault.CUT),
     "power-off": ("{} loses power", Fault.OFF),
     "hiccup": (f"the cable of {{}} is cut for {HICCUP_TIME:g} s", Fault.CUT),
+    NO_FORWARDING: ("{} stops forwarding", Fault.DROPPING),
     "update": ("rolling upgrade of all speakers", None),
 }
 """For each scenario: its description, and the state in which it puts the node."""
@@ -72,6 +78,7 @@ REPAIR_TEXTS: Final = {
     Fault.CUT: "{} is back on the LAN",
     Fault.NO_SPEAKER: "the speaker on {} starts again",
     Fault.CORDONED: "{} is uncordoned",
+    Fault.DROPPING: "{} forwards again",
 }
 
 
@@ -85,8 +92,8 @@ def parse_scenarios(text: str) -> tuple[str, ...]:
         return SCENARIOS
     names = tuple(name.strip() for name in text.split(","))
     for name in names:
-        if name not in (*SCENARIOS, EGRESS):
-            raise LabError(f"{name!r} is none of all, {', '.join(SCENARIOS)}, {EGRESS}")
+        if name not in KNOWN_SCENARIOS:
+            raise LabError(f"{name!r} is none of all, {', '.join(KNOWN_SCENARIOS)}")
     return names
 
 
@@ -183,7 +190,7 @@ class ScenarioRunner:
         """End the fault of a node, and measure the effect."""
         fault = self.faults[node]
         result = await self._measure(REPAIR_TEXTS[fault].format(node), partial(self._end_fault, node))
-        if fault in (Fault.OFF, Fault.CUT):
+        if fault in (Fault.OFF, Fault.CUT, Fault.DROPPING):
             await self._prober.renew_connections()
             await trio.sleep(LAST_REPLY_DELAY)
             await self._take_snapshot()  # the last picture must show all connections open
@@ -209,6 +216,8 @@ class ScenarioRunner:
                 cluster.power_off(node)
             case "partition":
                 cluster.lan.cut(node, silent=True)
+            case "no-forwarding":
+                await illnesses.cause(cluster, node, Illness.NO_FORWARDING)
             case "hiccup":
                 cluster.lan.cut(node, silent=True)
                 await trio.sleep(HICCUP_TIME)
@@ -229,6 +238,8 @@ class ScenarioRunner:
                 self._cluster.start_speaker(node)
             case Fault.CORDONED:
                 await self._cordon(node, False)
+            case Fault.DROPPING:
+                await illnesses.repair(self._cluster, node, Illness.NO_FORWARDING)
             case Fault.OFF:
                 await self._cluster.power_on(node)
             case Fault.CUT:
@@ -269,7 +280,11 @@ class ScenarioRunner:
     def _find_problem(self, snapshot: Snapshot) -> str | None:
         healthy_nodes = frozenset(self._cluster.lan.nodes.keys() - self.faults.keys())
         cordoned = frozenset(node for node, fault in self.faults.items() if fault is Fault.CORDONED)
-        live = healthy_nodes | cordoned
+        dropping = frozenset(node for node, fault in self.faults.items() if fault is Fault.DROPPING)
+        for address, vip in snapshot.vips.items():
+            if dropping.intersection(vip.owners):
+                return f"{address} is still on a node that forwards nothing"
+        live = healthy_nodes | cordoned | dropping
         if not self._cluster.runs_crier:
             return find_client_problem(snapshot, live) or find_misplaced_vip(
                 snapshot, self._first_owners, healthy_nodes

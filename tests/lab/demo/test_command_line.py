@@ -32,6 +32,8 @@ from lab.host.privileges import Privileges
         (["--bgp", "quagga"], "argument --bgp: invalid choice: 'quagga'"),
         (["--node", "3"], "unrecognized arguments: --node 3"),  # flags cannot be abbreviated
         (["--compare", "metallb", "--scenario", "egress"], "--compare does not work with --scenario egress"),
+        (["--scenario", "no-forwarding", "--nodes", "2"], "--scenario no-forwarding needs three nodes"),
+        (["--scenario", "no-forwarding", "--bgp"], "--bgp does not work with --scenario no-forwarding"),
         (["--compare", "metallb", "--bgp"], "--compare does not work with --bgp"),
         (["--interactive", "--scenario", "kill"], "--interactive does not work with --scenario"),
         (["--interactive"], "--interactive needs a terminal"),  # pytest captures the output
