@@ -69,15 +69,15 @@ class HiccupCluster(Cluster):
     def _request_victims_addresses(self) -> None:
         """Give the Services addresses for which MetalLB elects the victim.  It has no other placement."""
         free = (str(NETWORK4[number]) for number in range(210, 251))
-        suitable = (address for address in free if _elect_like_metallb(address) == VICTIM)
+        suitable = (address for address in free if elect_like_metallb(address) == VICTIM)
         wanted = {service.name: [next(suitable)] for service in SERVICES}
         for name, (address,) in wanted.items():
             self.kubelet.annotate(name, {"metallb.io/loadBalancerIPs": address})
-        _wait("the requested addresses", lambda: self.kubelet.addresses() == wanted)
+        wait_for("the requested addresses", lambda: self.kubelet.addresses() == wanted)
 
     def restart_speakers(self) -> None:
         """Replace all speakers at once, so that none remembers a pause or a needless failover."""
-        _wait("ready pods", self._are_pods_ready)
+        wait_for("ready pods", self._are_pods_ready)
         old = [self.speaker(node) for node in NODES]
         for process in old:
             process.expected = True
@@ -87,23 +87,28 @@ class HiccupCluster(Cluster):
         for node in NODES:
             self.start_speaker(node)
 
+    def wait_for_speakers(self, *, has_persistence: bool) -> None:
+        if self.runs_crier:
+            wait_for(
+                "the speakers", lambda: all(_is_ready(each, has_persistence) for each in self._statuses())
+            )
+
     def settle(self, *, has_persistence: bool) -> None:
         """Wait until all Services work through the victim; with BGP, through all nodes."""
-        _wait("ready pods", self._are_pods_ready)
-        if self.runs_crier:
-            _wait("the speakers", lambda: all(_is_ready(each, has_persistence) for each in self._statuses()))
+        wait_for("ready pods", self._are_pods_ready)
+        self.wait_for_speakers(has_persistence=has_persistence)
         if (router := self.router) is None:
-            _wait(f"all VIPs on {VICTIM}", self._gather_vips)
+            wait_for(f"all VIPs on {VICTIM}", self._gather_vips)
         else:
-            _wait("all routes", lambda: sum(map(len, router.fib().values())) == len(NODES) * len(SERVICES))
-            _wait("the Services", self._serves)
+            wait_for("all routes", lambda: sum(map(len, router.fib().values())) == len(NODES) * len(SERVICES))
+            wait_for("the Services", self._serves)
 
     @contextmanager
     def watch(self) -> Iterator[Clients]:
         """Run clients during a `with` block, which begins when all their flows work."""
         self._endpoints_log_start = len(self._read_endpoints_log())
         with run_clients(self.lan.client, self.vips.values()) as clients:
-            _wait("the clients' first replies", lambda: not clients.are_waiting(since=0))
+            wait_for("the clients' first replies", lambda: not clients.are_waiting(since=0))
             yield clients
 
     @contextmanager
@@ -171,11 +176,11 @@ def _is_ready(status: Mapping[str, Any], has_persistence: bool) -> bool:
     return bool(keeping["silent"] or not keeping["enabled"]) and all(each["reachable"] for each in members)
 
 
-def _elect_like_metallb(address: str) -> str:
+def elect_like_metallb(address: str) -> str:
     return min(NODES, key=lambda node: hashlib.sha256(f"{node}#{address}".encode()).digest())
 
 
-def _wait(what: str, condition: Callable[[], bool]) -> None:
+def wait_for(what: str, condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + START_TIMEOUT
     while not condition():
         if time.monotonic() > deadline:
