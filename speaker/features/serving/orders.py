@@ -61,9 +61,9 @@ class Orders:
 
     def list_consents(self, now: float) -> Iterator[NodeVerdict]:
         """Yield a verdict for each VIP that this node gives up, because a peer says that it is cordoned."""
-        if self._me not in self._nodes or self._nodes[self._me].cordoned:
+        if (node := self._nodes.get(self._me)) and node.cordoned:
             self._knew_cordon_at = now
-        if now > self._knew_cordon_at + 2 * REQUEST_TIME:
+        if node and now > self._knew_cordon_at + 2 * REQUEST_TIME:
             for verdict in (each for status in self._dataplane.vip_statuses for each in status.verdicts):
                 if verdict.node == self._me and verdict.outcome is Outcome.CORDONED:
                     yield replace(verdict, outcome=Outcome.MUST_LEAVE, author=self._me)

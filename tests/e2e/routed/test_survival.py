@@ -260,6 +260,24 @@ def test_a_speaker_that_is_restarted_keeps_its_routes_with_graceful_restart(stag
         stage.hops(router, WEB, stage.addresses)
 
 
+def test_a_reboot_withdraws_the_routes_in_spite_of_graceful_restart(stage: Stage) -> None:
+    announce_web_service(stage, bfd=PATIENT, enableGracefulRestart=True)
+    kube_proxy = stage.processes.all[f"datapath-{NODE}"]
+    try:
+        kube_proxy.expected = True
+        kube_proxy.kill_tree()
+        stage.stop_speaker(NODE)
+        stage.hops(stage.frr, WEB, stage.addresses - stage.at(NODE))
+    finally:
+        for name, process in stage.processes.all.items():
+            process.expected = process.expected or name.endswith(NODE)
+        stage.lan.power_off(NODE)
+        stage.lan.power_on(NODE)
+        stage.start_node(NODE)
+    for router in stage.routers:
+        stage.hops(router, WEB, stage.addresses)
+
+
 def updates(capture: Any, source: str, to: str) -> list[str]:
     """Return the messages of one end of a session in order, without KEEPALIVEs."""
     from scapy.layers.inet import IP, TCP

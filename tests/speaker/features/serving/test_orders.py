@@ -68,7 +68,7 @@ def test_an_owner_that_knows_of_its_cordon_decides_itself_even_if_the_cordon_end
 
 
 def test_a_cordon_moves_no_pinned_vip():
-    world = start(annotations={"crier.dev/node": "n0"})
+    world = start(is_pinned_by_user=True)
     ORDERS["cordon"](world)
     world.publish()
     world.run(8.0)

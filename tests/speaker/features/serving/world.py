@@ -14,7 +14,6 @@ from itertools import groupby
 
 from crier.election.candidates import ServiceOptions
 from crier.inspect.move_tests import Tally
-from crier.kube.model.annotations import CHOSEN_NODE_ANNOTATION
 from crier.net.packets import ip_to_bytes
 from speaker.controlplane.l2.plan import L2Plan, L2Planner
 from speaker.dataplane.desired_state import DecodedState
@@ -57,8 +56,7 @@ class World(SpeakerSimulation):
         for name in names:
             addresses = ips or [f"192.0.2.{len(self.services) + 1}"]
             service = builders.service(name, *addresses, local=local, placed_on="n0")
-            notes = {**service.annotations, CHOSEN_NODE_ANNOTATION: "n0"}
-            self.services[name] = replace(service, **{"tcp_ports": (80,), "annotations": notes} | fields)
+            self.services[name] = replace(service, **{"tcp_ports": (80,)} | fields)
             self.pods[name] = list(pods or self.nodes)
         self.publish()
         self.run(2.0)
