@@ -175,7 +175,7 @@ def refuse_until_leased(pool: Pool, request: AddressRequest, table: AllocationTa
 
 
 def choose_former_addresses(request: AddressRequest, table: AllocationTable) -> Choice | None:
-    """Return the addresses that the Service lost when their pool was removed, if it can have them again."""
+    """Return the addresses of a removed pool or a restored status, if the Service can have them again."""
     reservation = table.reservation(request.service)
     if reservation is None or not reservation.exclusive or request.addresses or request.why_invalid:
         return None

@@ -14,10 +14,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from allocator import events
-from allocator.addresses.assignment import Assignment, SharingKey
+from allocator.addresses.assignment import Assignment, Reservation, SharingKey
 from allocator.addresses.choose import choose_former_addresses, requests_other_pool
 from allocator.addresses.external import ExternalAddresses
-from allocator.addresses.former import is_one_per_family
+from allocator.addresses.former import RESTORE_WINDOW, is_one_per_family
 from allocator.addresses.refusal import Refusal, check_existing_addresses
 from allocator.addresses.renumber import complete_suffixes, move_to_present_prefix
 from allocator.addresses.request import AddressRequest
@@ -44,10 +44,16 @@ class ExistingAddresses:
         self._state = state
         self._table = state.table
         self._external = ExternalAddresses()
+        self._arrivals: dict[str, tuple[str, float, set[Address]]] = {}
+        """Each Service's UID, the end of its `RESTORE_WINDOW`, and the addresses that it has had in it."""
+        self.restoring: set[str] = set()
+        """The Services that wait for a restored address, which another new Service may still have."""
 
     def forget(self, service: str) -> None:
         """Forget a Service that was deleted."""
         self._external.forget(service)
+        self._arrivals.pop(service, None)
+        self.restoring.discard(service)
 
     def decide_all(self, reviews: list[ServiceReview], this_pass: PassInput) -> Steps[None]:
         """Set the decision of each review, and sort the reviews by priority.
@@ -94,10 +100,13 @@ class ExistingAddresses:
         if not service.is_load_balancer or not service.cluster_ips:
             self._state.former.forget(key)
             return Release()
+        if key not in self._arrivals or self._arrivals[key][0] != service.uid:
+            until = 0.0 if this_pass.is_first else this_pass.now + RESTORE_WINDOW
+            self._arrivals[key] = service.uid, until, set()
         if request is not None:
             review.events += [events.unknown_annotation(key, text) for text in request.warnings]
         old = review.old_assignment
-        # The status counts only for a Service that is not in the table yet, as after a restart.
+        # The status counts at once only for a Service that is not in the table yet, as after a restart.
         present = old.addresses if old else self._follow_prefix(review, review.status_addresses)
         if self._state.former.keeps_without_pool(service, present, this_pass.faulty_pools, this_pass.now):
             return KeepWithoutPool()
@@ -111,10 +120,32 @@ class ExistingAddresses:
             review.events.append(events.no_service_family(key, service.cluster_ips, review.cluster_ip_error))
             return Release()
         request = review.resolved_request = self._resolve(review, request, this_pass)
+        is_restored = self._reserve_restored(review, request, this_pass.now)
+        if is_restored and old and any(self._table.explain_host_or_reservation(ip, key) for ip in present):
+            return Allocate(request)  # restored Services may have each other's addresses, so one must let go
         assignment = self._assign_again(review, request)
         if assignment is None:
             return Allocate(request)
         return self._compare_with_request(review, request, assignment)
+
+    def _reserve_restored(self, review: ServiceReview, request: AddressRequest, now: float) -> bool:
+        """Reserve what another client has written into a new Service's status.  Return False if refused."""
+        key, table = request.service, self._table
+        if table.reservation(key) is None:
+            self.restoring.discard(key)
+        _, until, seen = self._arrivals[key]
+        if now >= until:
+            return False
+        seen.update(review.old_assignment.addresses if review.old_assignment else ())
+        status = self._find_own(self._follow_prefix(review, review.status_addresses), request)
+        if {*status} <= seen or not is_one_per_family(status) or any(map(table.belongs_to_node, status)):
+            return False  # this controller's earlier choice, or the nodes' addresses from K3s's ServiceLB
+        may_leave = (now < self._arrivals[other][1] for ip in status for other in table.services_with(ip))
+        if not any(may_leave) and isinstance(check_existing_addresses(status, request, table), Refusal):
+            return False
+        self._state.former.reserve(Reservation(key, status, now + RESTORE_WINDOW, exclusive=True))
+        self.restoring.add(key)
+        return True
 
     def _resolve(
         self, review: ServiceReview, request: AddressRequest, this_pass: PassInput

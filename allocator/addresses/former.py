@@ -8,6 +8,7 @@ moment.
   it survives a restart of the controller.
 - If a Service is deleted or gives up an address, the reservation is not exclusive: another Service gets the
   address if it requests it, or if no other is free.  A Lease contains these reservations (`former_lease.py`).
+- A restore creates a Service, and writes its status only afterwards.  These addresses are reserved, too.
 """
 
 from __future__ import annotations
@@ -31,6 +32,8 @@ POOL_REMOVAL_GRACE_PERIOD: Final = 15.0
 expect that it has addresses of another pool within 30 s."""
 RESERVATION_DURATION: Final = 600.0
 """Seconds for which an address stays reserved for the Service that lost it."""
+RESTORE_WINDOW: Final = 10.0
+"""Seconds in which a new Service's status may be restored, and for which these addresses are reserved."""
 
 _CLOCK_ERROR: Final = 60.0
 """Seconds by which the clocks of two controllers may differ."""
@@ -67,7 +70,7 @@ class FormerAddresses:
             self._keep_until[key] = now + POOL_REMOVAL_GRACE_PERIOD
             self.timers.add(key, self._keep_until[key])
             until = now + POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION
-            self._reserve(Reservation(key, addresses, until, exclusive=True))
+            self.reserve(Reservation(key, addresses, until, exclusive=True))
 
     def keeps_without_pool(
         self,
@@ -103,14 +106,14 @@ class FormerAddresses:
     def reserve_released(self, key: str, addresses: tuple[Address, ...], now: float) -> None:
         """Reserve addresses that the Service releases, unless a reservation exists."""
         if self._table.reservation(key) is None:
-            self._reserve(Reservation(key, addresses, now + RESERVATION_DURATION, exclusive=False))
+            self.reserve(Reservation(key, addresses, now + RESERVATION_DURATION, exclusive=False))
 
     def restore_from_lease(self, reservations: Iterable[Reservation], now: float) -> None:
         """Restore the reservations that the previous controller has stored in the Lease."""
         for stored in reservations:
             if stored.until > now:
                 until = min(stored.until, now + RESERVATION_DURATION)
-                self._reserve(replace(stored, until=until, exclusive=False))
+                self.reserve(replace(stored, until=until, exclusive=False))
 
     def restore_from_annotation(self, service: Service, now: float) -> None:
         """Restore the reservation that the previous controller has written into the Service's annotation."""
@@ -125,7 +128,7 @@ class FormerAddresses:
         # after each restart of the controller.  So ignore a time that no controller can have written.
         if 0 < until - now <= POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION + _CLOCK_ERROR:
             until = min(until, now + RESERVATION_DURATION)
-            self._reserve(Reservation(service.key, addresses, until, exclusive=True))
+            self.reserve(Reservation(service.key, addresses, until, exclusive=True))
 
     def format_annotation(self, key: str) -> str:
         """Return the value for the Service's annotation `crier.dev/former-addresses`; "" removes it."""
@@ -144,7 +147,7 @@ class FormerAddresses:
     def _lacks_pool(self, addresses: Collection[Address]) -> bool:
         return any(self._table.pools.pool_containing(address) is None for address in addresses)
 
-    def _reserve(self, reservation: Reservation) -> None:
+    def reserve(self, reservation: Reservation) -> None:
         self._table.reserve(reservation)
         self.timers.add(reservation.service, reservation.until)
 

@@ -244,7 +244,8 @@ class Allocator:
         yield from self._new.allocate_all(reviews.values())
         # An allocation can free or share further addresses, so repeat until nothing changes.
         while self.table.take_may_have_free_address():
-            retries = [key for key in self._pending.list_to_retry() if key not in reviews and key not in busy]
+            waiting = self._existing.restoring.union(self._pending.list_to_retry())
+            retries = [key for key in waiting if key not in reviews and key not in busy]
             reviews |= yield from self._review_existing(services, retries, this_pass)
             yield from self._new.allocate_all(reviews.values())
         self._is_first_pass = False
