@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 from crier.diagnosis.observer import is_off_subnet, parse_address_or_none
 from crier.inspect.cluster import ClusterState
@@ -55,7 +55,11 @@ def find_location(cluster: ClusterState, machine: Machine, address: str, source:
             obstacle="it reaches the cluster through a local port, and has no known route to the nodes"
         )
     route = machine.find_route(address)
-    if route is None or route.gateway or route.network.endswith("/0"):
+    # `find_route` skips host routes, but one may lead through a router or a tunnel.
+    host_route = next((each for each in machine.routes if each.network == str(ip_network(address))), None)
+    if host_route and (not route or host_route.gateway or host_route.interface != route.interface):
+        route = host_route
+    if route is None or route.gateway or route is host_route or route.network.endswith("/0"):
         # The address is in no subnet of this machine.  A failure still counts if this machine is on the
         # nodes' LAN, and the nodes reply to ARP for the address there although it is in none of their subnets
         # (`is_off_subnet`).  This machine is then where the clients are.

@@ -219,3 +219,13 @@ def test_an_old_entry_of_the_neighbor_table_is_named(
 
 def test_a_machine_whose_connections_work_in_part_has_a_way_there() -> None:
     assert why(FAR, 1, sends_arp=False).conclusion.startswith("It works only in part")
+
+
+@pytest.mark.parametrize("network", [f"{VIP}/32", "2001:db8::7/128"])
+@pytest.mark.parametrize(
+    ("interface", "gateway", "is_routed"), [("eth0", "fe80::1", True), ("wg0", "", True), ("eth0", "", False)]
+)
+def test_a_host_route_can_lead_away_from_the_lan(network, interface, gateway, is_routed):
+    routes = [LAN, KernelRoute("2001:db8::/64", "eth0"), KernelRoute(network, interface, gateway)]
+    location = find_location(STATE, Machine(routes, [NODE_MAC]), network.partition("/")[0], SOURCE)
+    assert (location.may_be_routed, location.gateway) == (is_routed, gateway)
