@@ -46,6 +46,7 @@ prometheus:
   serviceAccount: ""
   namespace: ""
   # enable either podMonitor or serviceMonitor; serviceMonitor also creates Services
+  # podMonitor reads the key `token` of the Secret FULLNAME-scraper; with rbac.create: false, create it yourself
   podMonitor:
     enabled: false
     additionalLabels: {}
@@ -103,6 +104,7 @@ prometheus:
     bgpSessionDown:
       enabled: true
       labels: {}
+    disabledAlerts: [] # names of any alerts, such as CrierFlapping
     extraAlerts: []
   # create a ConfigMap with a dashboard; Grafana's sidecar finds it by its label
   dashboard:

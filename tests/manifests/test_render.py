@@ -23,19 +23,22 @@ from lab.kube import Kube
 from lab.kube.install import MANIFESTS, Accounts
 from lab.node.pods import Workloads
 from speaker import settings as speaker_settings
+from speaker.controlplane.bgp.frr import k8sdocument
 from tests.docs.blocks import import_hack
-from tests.manifests import helm
+from tests.manifests import helm, prometheus_kinds
 from tests.manifests.render import COMPONENTS, Document, find, kustomize
+from tests.speaker.controlplane.bgp.frr.rig import peer
+from tests.speaker.controlplane.bgp.frr.test_k8s import EVERY_FIELD
 
 CHECKOUT = MANIFESTS.parent
 pytestmark = pytest.mark.usefixtures("helm_program")
-OPERATOR = "monitoring.coreos.com"
-"""API group of the Prometheus operator.  An API server without the operator does not know its kinds."""
+FRR_CRDS = CHECKOUT / "tests/speaker/controlplane/bgp/frr/frrk8s-crds.yaml"
 FOR_KEEPING = ["NET_ADMIN", "BPF", "PERFMON"]  # for the BPF program that keeps connections when a VIP moves
 HOST_PATHS = {
     "/run/crier": ("/run/crier", "DirectoryOrCreate"),
     "/run/crier-bpffs": ("/sys/fs/bpf", "Directory"),
 }
+RELABELINGS = {name: [{"action": "labeldrop", "regex": "a"}] for name in ("relabelings", "metricRelabelings")}
 
 VARIANTS: dict[str, dict[str, Any]] = {
     "defaults": {},
@@ -53,7 +56,12 @@ VARIANTS: dict[str, dict[str, Any]] = {
             "plainMetricsPort": 7472,
             "serviceAccount": "prometheus-k8s",
             "namespace": "monitoring",
-            "podMonitor": {"enabled": True, "additionalLabels": {"release": "x"}, "interval": "15s"},
+            "podMonitor": {
+                "enabled": True,
+                "additionalLabels": {"release": "x"},
+                "interval": "15s",
+                **RELABELINGS,
+            },
             "prometheusRule": {
                 "enabled": True,
                 "extraAlerts": [{"alert": "Mine", "expr": "vector(1)"}],
@@ -93,7 +101,12 @@ VARIANTS: dict[str, dict[str, Any]] = {
         "prometheus": {
             "serviceAccount": "prometheus-k8s",
             "namespace": "monitoring",
-            "serviceMonitor": {"enabled": True, "speaker": {"annotations": {"a": "b"}}},
+            "serviceMonitor": {
+                "enabled": True,
+                "speaker": {"annotations": {"a": "b"}},
+                "interval": 15,
+                **RELABELINGS,
+            },
         },
         "frrk8s": {"external": True, "namespace": "frr"},
     },
@@ -139,18 +152,33 @@ def pods(documents: tuple[Document, ...]) -> dict[str, dict[str, Any]]:
     }
 
 
-def test_the_api_server_accepts_all_resources(
-    kube: Kube, accounts: Accounts, documents: tuple[Document, ...]
-) -> None:
-    assert accounts.speaker.exists()  # the fixture `accounts` has created the namespace and the CRDs
-    known = [document for document in documents if not document["apiVersion"].startswith(OPERATOR)]
-    assert known
-    output = kube.kubectl(
-        "apply", "--server-side", "--force-conflicts", "--dry-run=server", "--validate=strict",
-        "--namespace=metallb-system", "--filename=-",
-        stdin="---\n".join(json.dumps(document) + "\n" for document in known),
-    )  # fmt: skip
-    assert len(output.splitlines()) == len(known), output
+@pytest.fixture(scope="module")
+def validate(kube: Kube, accounts: Accounts):
+    """Return a function that lets the API server check objects, also of other programs' kinds."""
+    assert accounts.speaker.exists()  # the fixture `accounts` has created the namespace and Crier's CRDs
+    crds = f"{yaml.safe_dump_all(prometheus_kinds.build_crds())}---\n{FRR_CRDS.read_text()}"
+    kube.kubectl("apply", "--server-side", "--filename=-", stdin=crds)
+    kube.kubectl("wait", "--for=condition=Established", "--filename=-", stdin=crds)
+
+    def check(*documents: Document) -> None:
+        output = kube.kubectl(
+            "apply", "--server-side", "--force-conflicts", "--dry-run=server", "--validate=strict",
+            "--namespace=metallb-system", "--filename=-",
+            stdin="---\n".join(json.dumps(document) + "\n" for document in documents),
+        )  # fmt: skip
+        assert len(output.splitlines()) == len(documents) > 0, output
+
+    return check
+
+
+def test_the_api_server_accepts_all_resources(validate, documents: tuple[Document, ...]) -> None:
+    validate(*documents)
+
+
+def test_the_api_server_accepts_each_field_of_the_speakers_frr_configuration(validate):
+    others = k8sdocument.build_spec([peer(local_asn=65009, password_secret="tor")], {}, "a", secrets=True)
+    for spec in (yaml.safe_load(EVERY_FIELD), others):
+        validate(k8sdocument.build_object("metallb-system", "a", spec))
 
 
 def test_each_namespaced_object_names_its_namespace(documents):
@@ -674,6 +702,8 @@ def test_alerts_are_chosen_one_by_one(tmp_path: Path) -> None:
     usual = alerts({})
     source = yaml.safe_load((MANIFESTS / "chart" / "files" / "prometheus" / "alerts.yaml").read_text())
     assert list(usual.values()) == [rule for group in source["spec"]["groups"] for rule in group["rules"]]
+    for disabled in (["CrierFlapping", "MetalLBAddressPoolUsage85Percent"], list(usual)):
+        assert alerts({"disabledAlerts": disabled}).keys() == usual.keys() - disabled
     chosen = alerts(
         {
             "configNotLoaded": {"enabled": False},
@@ -700,6 +730,25 @@ def test_alerts_are_chosen_one_by_one(tmp_path: Path) -> None:
         "labels": {"severity": "page"},
         "annotations": {"summary": "Pool {{ $labels.pool }} is more than 60 % in use"},
     }
+
+
+def test_pod_monitors_get_a_token_that_may_only_read_metrics(tmp_path: Path) -> None:
+    values = {
+        "fullnameOverride": "lb",
+        "prometheus": {"rbacPrometheus": False, "podMonitor": {"enabled": True}},
+    }
+    documents = helm.render(values, tmp_path)
+    (endpoint,) = find(documents, "PodMonitor", "lb-speaker")["spec"]["podMetricsEndpoints"]
+    secret = find(documents, "Secret", endpoint["authorization"]["credentials"]["name"])
+    account = secret["metadata"]["annotations"]["kubernetes.io/service-account.name"]
+    assert find(documents, "ServiceAccount", account)
+    subject = {"kind": "ServiceAccount", "name": account, "namespace": "metallb-system"}
+    (role,) = (each["roleRef"]["name"] for each in documents if subject in each.get("subjects", ()))
+    assert find(documents, "ClusterRole", role)["rules"] == [
+        {"nonResourceURLs": ["/metrics"], "verbs": ["get"]}
+    ]
+    for without in ({"rbac": {"create": False}}, {"prometheus": {}}):
+        assert secret not in helm.render(values | without, tmp_path)
 
 
 def test_monitors_select_the_pods(tmp_path: Path) -> None:

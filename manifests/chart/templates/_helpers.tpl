@@ -243,7 +243,6 @@ annotations:
 port: metricshttps
 path: /metrics
 scheme: https
-bearerTokenFile: /var/run/secrets/kubernetes.io/serviceaccount/token
 {{- with .tlsConfig }}
 tlsConfig:
   {{- toYaml . | nindent 2 }}

@@ -39,6 +39,11 @@ subjects:
     namespace: {{ $values.namespace }}
 {{- end }}
 {{- end }}
+{{- if and $values.podMonitor.enabled .Values.rbac.create }}
+{{- $scraper := .Files.Get "files/prometheus/scraper.yaml" | replace "\n  name: crier-scraper" "\n  name: crier-scraper\n  namespace: metallb-system" }}
+---
+{{ $scraper | replace " metallb-system\n" (printf " %q\n" .Release.Namespace) | replace "name: crier-" (printf "name: %s-" (include "crier.fullname" .)) }}
+{{- end }}
 {{- range $component := list "controller" "speaker" }}
 {{- if (index $.Values $component).enabled }}
 {{- if $values.podMonitor.enabled }}
@@ -57,6 +62,7 @@ spec:
       app.kubernetes.io/component: {{ $component }}
   podMetricsEndpoints:
     - {{ include "crier.scrape" (dict "monitor" $values.podMonitor "tlsConfig" $values.podMonitor.tlsConfig) | nindent 6 | trim }}
+      authorization: {credentials: {name: {{ include "crier.fullname" $ }}-scraper, key: token}}
 {{- end }}
 {{- if $values.serviceMonitor.enabled }}
 {{- $mine := index $values.serviceMonitor $component }}
@@ -71,12 +77,13 @@ metadata:
 spec:
   jobLabel: {{ $values.serviceMonitor.jobLabel | quote }}
   namespaceSelector:
-    matchNames: [{{ $.Release.Namespace }}]
+    matchNames: [{{ $.Release.Namespace | quote }}]
   selector:
     matchLabels:
       name: {{ $name }}
   endpoints:
     - honorLabels: true
+      bearerTokenFile: /var/run/secrets/kubernetes.io/serviceaccount/token
       {{- include "crier.scrape" (dict "monitor" $values.serviceMonitor "tlsConfig" $mine.tlsConfig) | nindent 6 }}
 ---
 apiVersion: v1
@@ -112,20 +119,11 @@ kind: PrometheusRule
 metadata:
   name: {{ include "crier.fullname" . }}
   namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "crier.labels" . | nindent 4 }}
-    {{- with $values.prometheusRule.additionalLabels }}
-    {{- include "crier.texts" . | nindent 4 }}
-    {{- end }}
-  {{- with $values.prometheusRule.annotations }}
-  annotations:
-    {{- include "crier.texts" . | nindent 4 }}
-  {{- end }}
+  {{- include "crier.monitorMetadata" (dict "root" $ "monitor" $values.prometheusRule) | nindent 2 }}
 spec:
   groups:
     {{- range $group := $alerts.spec.groups }}
-    - name: {{ $group.name }}
-      rules:
+        {{- $enabled := list }}
         {{- range $rule := $group.rules }}
         {{- $switch := $rule.alert | trimPrefix "MetalLB" | regexFind "^(StaleConfig|ConfigNotLoaded|AddressPoolExhausted|AddressPoolUsage|BGPSessionDown)" }}
         {{- $switch = replace "BGPS" "bgpS" $switch | untitle }}
@@ -152,11 +150,13 @@ spec:
         {{- with $how.labels }}
         {{- $_ := set $rule "labels" (include "crier.texts" . | fromYaml) }}
         {{- end }}
-        {{- if $how.enabled }}
-        {{- toYaml (list $rule) | nindent 8 }}
+        {{- if and $how.enabled (not (has $rule.alert $values.prometheusRule.disabledAlerts)) }}
+        {{- $enabled = append $enabled $rule }}
         {{- end }}
         {{- end }}
         {{- end }}
+    - name: {{ $group.name }}
+      rules: {{- toYaml $enabled | nindent 8 }}
     {{- end }}
     {{- with $values.prometheusRule.extraAlerts }}
     - name: extra.rules

@@ -3,6 +3,5 @@ apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 namespace: metallb-system
 resources:
-  - scraper.yaml
   - monitors.yaml
   - ../../chart/files/prometheus

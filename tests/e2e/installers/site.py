@@ -13,6 +13,7 @@ from lab.rest import RestError
 from tests.allocator.controller_process import SERVICE, program
 from tests.docs.blocks import Shell
 from tests.e2e.installers import nodes
+from tests.manifests import prometheus_kinds
 from tests.manifests.render import parse_documents
 from tests.tools.waiting import eventually, wait_until
 
@@ -209,13 +210,5 @@ class Site:
         return self.rest.get(f"{SERVICES}/{name}")["status"]["loadBalancer"]["ingress"][0]["ip"]
 
     def add_prometheus_kinds(self):
-        schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-        for kind in ("PodMonitor", "ServiceMonitor", "PrometheusRule"):
-            plural, group = f"{kind.lower()}s", "monitoring.coreos.com"
-            spec = {
-                "group": group,
-                "scope": "Namespaced",
-                "names": {"kind": kind, "plural": plural},
-                "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
-            }
-            self.rest.create(CRDS, {"metadata": {"name": f"{plural}.{group}"}, "spec": spec})
+        for crd in prometheus_kinds.build_crds():
+            self.rest.create(CRDS, crd)

@@ -1,7 +1,8 @@
-# Alerts and dashboard, which the Helm chart and manifests/components/prometheus share.
+# Token, alerts and dashboard, which the Helm chart and manifests/components/prometheus share.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
+  - scraper.yaml
   - alerts.yaml
 configMapGenerator:
   - name: crier-dashboard

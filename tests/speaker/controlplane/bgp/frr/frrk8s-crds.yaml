@@ -1,4 +1,5 @@
-# As much of FRR-K8s' kinds as the tests need: their names, and what the API adds by itself.
+# As much of FRR-K8s' kinds as the tests need: the fields that Crier uses, and what the API adds by itself.
+# Before you add a field, look up its name and type in FRR-K8s' API reference.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -22,7 +23,8 @@ spec:
               properties:
                 nodeSelector:
                   type: object
-                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    matchLabels: {type: object, additionalProperties: {type: string}}
                 bgp:
                   type: object
                   properties:
@@ -30,19 +32,57 @@ spec:
                       type: array
                       items:
                         type: object
-                        x-kubernetes-preserve-unknown-fields: true
+                        properties:
+                          name: {type: string}
+                          receiveInterval: {type: integer}
+                          transmitInterval: {type: integer}
+                          detectMultiplier: {type: integer}
+                          echoInterval: {type: integer}
+                          minimumTtl: {type: integer}
+                          echoMode: {type: boolean}
+                          passiveMode: {type: boolean}
                     routers:
                       type: array
                       items:
                         type: object
-                        x-kubernetes-preserve-unknown-fields: true
                         properties:
+                          asn: {type: integer}
+                          id: {type: string}
+                          vrf: {type: string}
+                          prefixes: &prefixes {type: array, items: {type: string}}
                           neighbors:
                             type: array
                             items:
                               type: object
-                              x-kubernetes-preserve-unknown-fields: true
                               properties:
+                                asn: {type: integer}
+                                localASN: {type: integer}
+                                port: {type: integer}
+                                dynamicASN: {type: string}
+                                address: {type: string}
+                                interface: {type: string}
+                                sourceaddress: {type: string}
+                                holdTime: {type: string}
+                                keepaliveTime: {type: string}
+                                connectTime: {type: string}
+                                bfdProfile: {type: string}
+                                password: {type: string}
+                                ebgpMultiHop: {type: boolean}
+                                enableGracefulRestart: {type: boolean}
+                                passwordSecret: {type: object, properties: {name: {type: string}}}
+                                toAdvertise:
+                                  type: object
+                                  properties:
+                                    allowed: {type: object, properties: {prefixes: *prefixes}}
+                                    withCommunity:
+                                      type: array
+                                      items: {type: object, properties: {community: {type: string}, prefixes: *prefixes}}
+                                    withLocalPref:
+                                      type: array
+                                      items: {type: object, properties: {localPref: {type: integer}, prefixes: *prefixes}}
+                                    withAsPathPrepend:
+                                      type: array
+                                      items: {type: object, properties: {asPathPrepend: {type: integer}, prefixes: *prefixes}}
                                 disableMP:
                                   type: boolean
                                   default: false
