@@ -43,6 +43,7 @@ from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.events import Recorder
 from crier.kube.model.advertisement import L2AdvertisementObject
+from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
@@ -160,9 +161,10 @@ class Controller:
         """Yield the Service and the address of each VIP that has ready pods, and so must be announced."""
         # A node's own address needs no announcement.
         node_entries = {str(address) for address in self.allocator.table.avoided.node_entries}
-        for key in self._pass_services:
-            addresses = self._placement.vips.addresses_of(key)
-            if addresses and self._placement.endpoints.find_pod_nodes([key]).ready:
+        excluded = {pool.name for pool in self.pools.objects.values() if not pool.alerts_unannounced}
+        for key, service in self._pass_services.items():
+            addresses, pool = self._placement.vips.addresses_of(key), service.annotations.get(ALLOCATED_FROM)
+            if addresses and pool not in excluded and self._placement.endpoints.find_pod_nodes([key]).ready:
                 yield from ((key, address) for address in addresses if address not in node_entries)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

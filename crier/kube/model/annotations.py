@@ -96,6 +96,8 @@ MAX_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases", kind="IPAddressP
 """Limits the DHCP leases of a pool with the entry `0.0.0.0/32`.  `pool.py` checks its value."""
 MAX_NAMESPACE_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases-per-namespace", kind="IPAddressPool")
 """Limits those of the leases that the Services of one namespace have."""
+ALERT_UNANNOUNCED: Final = _declare("crier.dev/alert-unannounced", kind="IPAddressPool")
+"""With "false", the pool's addresses cause no `CrierServiceNotAnnounced`: another program announces them."""
 GOSSIP_FAILOVER_ANNOTATION: Final = _declare("crier.dev/gossip-failover", kind="BGPPeer")
 """With "true", the living nodes lower their BGP MED when a node dies, so that routers avoid its routes."""
 DRAIN_ANNOTATION: Final = _declare("crier.dev/drain", kind="Node")

@@ -31,6 +31,7 @@ from crier.kube.model.address_ranges import (
 )
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.annotations import (
+    ALERT_UNANNOUNCED,
     MAX_LEASES_ANNOTATION,
     MAX_NAMESPACE_LEASES_ANNOTATION,
     SHARE_ACROSS_NAMESPACES,
@@ -85,6 +86,7 @@ class PoolObject(Namespaced):
     resource_version: str = ""
     share_across_namespaces: str = ""
     """Value of the annotation `SHARE_ACROSS_NAMESPACES`, or "" if it is not set."""
+    alerts_unannounced: bool = True
     gateways: str = ""
     """The annotation with the routers for replies to clients.  A mistake in it leaves the pool valid."""
     since: str = field(default="", compare=False)
@@ -126,6 +128,7 @@ class PoolObject(Namespaced):
             labels=meta.labels or NO_LABELS,
             resource_version=meta.resource_version or "",
             share_across_namespaces=annotations.get(SHARE_ACROSS_NAMESPACES, ""),
+            alerts_unannounced=annotations.get(ALERT_UNANNOUNCED, "").strip().lower() != "false",
             gateways=annotations.get(GATEWAYS_ANNOTATION, ""),
             since=meta.since,
             spec=spec,

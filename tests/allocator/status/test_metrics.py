@@ -74,3 +74,19 @@ async def test_no_announcement_is_expected_of_the_own_address_of_a_node() -> Non
             await add_pod(cluster, "web", ready=True)
             await cluster.rest()
             assert b"vip_expected" not in registry(controller).render()
+
+
+@on_virtual_clock
+async def test_a_pool_can_be_excluded_from_the_expected_vips() -> None:
+    async with open_cluster() as cluster, open_controller(cluster) as controller:
+        for name, address in (("lan", "192.0.2.1/32"), ("calico", "198.51.100.1/32")):
+            await cluster.add_pool(name, address)
+            await cluster.add_service_and_wait(name)
+            await add_pod(cluster, name, ready=True)
+        for value in ("false", "true"):
+            patch = {"metadata": {"annotations": {"crier.dev/alert-unannounced": value}}}
+            await cluster.api.patch(IP_ADDRESS_POOLS, "calico", patch, namespace="metallb-system")
+            await cluster.rest()
+            metrics = registry(controller).render()
+            assert b'vip_expected{service="default/lan"' in metrics
+            assert (b'vip_expected{service="default/calico"' in metrics) == (value == "true")
