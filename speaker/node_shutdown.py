@@ -11,17 +11,19 @@ from typing import Final
 
 import trio
 
-from crier.net.tcp_check import find_connect_error
-
 KUBE_PROXY_STOP_TIME: Final = 0.3
-"""Seconds that kube-proxy gets to close its port after the speaker's SIGTERM."""
-_HEALTH_PORT: Final = 10256
-_CONNECT_TIMEOUT: Final = 0.1
+"""Seconds by which kube-proxy may get its SIGTERM later than the speaker."""
 
 
 async def does_kube_proxy_stop() -> bool:
     """Return whether a kube-proxy that has worked until now is gone in a moment; in doubt, False."""
+    # The data plane has no other use for an HTTP library, which would cost memory all the time.
+    from crier.net.kube_proxy import HEALTH, http_get
+
     await trio.sleep(KUBE_PROXY_STOP_TIME)
-    ipv4_error = await find_connect_error("127.0.0.1", _HEALTH_PORT, _CONNECT_TIMEOUT)
-    ipv6_error = await find_connect_error("::1", _HEALTH_PORT, _CONNECT_TIMEOUT)  # K3s with IPv6
-    return isinstance(ipv4_error, ConnectionRefusedError) and ipv6_error is not None
+    # An open port proves nothing, because a process takes a while to exit on a busy node.
+    host, port = HEALTH
+    for address in (host, "::1"):  # K3s with IPv6 has only the latter
+        if (await http_get(address, port, "/healthz")).state != "absent":
+            return False
+    return True

@@ -27,8 +27,7 @@ async def test_a_node_that_forwards_nothing_loses_its_vip_and_is_named_until_its
         await until(lambda: f"{web.first}: {FAILS_TESTS}" in web.read_annotation(MOVES_ANNOTATION))
         await until(lambda: web.find_owner() == web.second and web.try_request())
         await until(list_failing, lambda nodes: nodes == [web.first])
-        events = web.cluster.kubelet.api.get("/api/v1/namespaces/default/events")["items"]
-        assert "NodeFailsTests" in [each["reason"] for each in events]
+        await until(lambda: web.list_events("NodeFailsTests"))
         await repair(web.cluster, web.first, Illness.NO_FORWARDING)
         await until(list_failing, lambda nodes: not nodes)
         assert web.find_owner() == web.second
@@ -45,4 +44,4 @@ async def test_of_two_nodes_a_cordon_reaches_an_owner_without_the_api_and_a_rebo
         web.cordon(first)
         await until(lambda: web.find_owner() == second)
         await cause(cluster, second, Illness.SLOW_SHUTDOWN)
-        await until(lambda: web.find_owner() == first)
+        await until(lambda: cluster.status(first), lambda found: found["vips"][0]["owner"] == first)

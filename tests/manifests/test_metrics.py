@@ -22,6 +22,7 @@ from crier.ops.metrics import Registry
 from speaker.controlplane.bgp import metrics
 from speaker.features.egress.report import list_metrics
 from speaker.features.persistence.report import Report
+from speaker.features.serving.feature import ServingTests
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent, Hello
 from speaker.metrics import Metrics
@@ -84,7 +85,9 @@ def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
     unused: Any = None
     rules = (*Report(settings(), dataplane, unused).metrics(), *list_metrics(unused)) if keeping else ()
     more = [*metrics.families(list, native=native), *process_metrics.families("crier_speaker_dataplane")]
-    return Metrics("n", dataplane, more=[*more, *rules, Failures().metric])
+    return Metrics(
+        "n", dataplane, more=[*more, *rules, *ServingTests.list_metrics(unused), Failures().metric]
+    )
 
 
 def controller() -> Registry:
@@ -170,6 +173,21 @@ TIMES: dict[str, dict[str, Any]] = {
     "CrierFlapping": {  # one alert for all pods
         "series": {f'crier_speaker_recent_silences{{peer="c",pod="{pod}"}}': "3x20" for pod in "ab"},
         "labels": {"peer": "c", "severity": "warning"},
+    },
+    "CrierNodeFailsTests": {  # one alert for both testers
+        "series": {f'crier_speaker_failing_vips{{failing_node="c",pod="{pod}"}}': "3x20" for pod in "ab"},
+        "labels": {"failing_node": "c", "severity": "warning"},
+    },
+    "CrierNoDefaultGateway": {  # not for c, which has no VIP, nor for IPv6, which a does not announce
+        "series": {
+            BY_LAYER2: "1x20",
+            **{
+                f'crier_speaker_default_gateway_up{{family="{family}",instance="{name}"}}': f"{works}x20"
+                for family in ("IPv4", "IPv6")
+                for name, works in ("a0", "b1", "c0")
+            },
+        },
+        "labels": {"family": "IPv4", "instance": "a", "severity": "warning"},
     },
     "CrierLoopLate": {
         "series": {'crier_speaker_dataplane_loop_late_p99_seconds{pod="a"}': "0 1 " * 10 + "0"},

@@ -66,6 +66,9 @@ spec:
             {{- if $values.metallbElection }}
             - --metallb-election
             {{- end }}
+            {{- if not $values.servingTests }}
+            - --serving-tests=false
+            {{- end }}
             {{- if not $values.optionalMoves }}
             - --optional-moves=false
             {{- end }}

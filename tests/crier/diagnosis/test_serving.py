@@ -62,7 +62,7 @@ def test_a_node_that_is_passed_over_needs_no_route(owner: str, is_problem: bool)
 
 def with_failing_node(state, node="iris1"):
     failed = (FailedTest(node, (WEB,)),)
-    return change_documents(state, failed_tests=lambda witness: failed if witness == "iris3" else ())
+    return change_documents(state, failed_tests=lambda tester: failed if tester == "iris3" else ())
 
 
 @pytest.mark.parametrize(("owner", "severity"), [("iris2", "warning"), ("iris1", "error")])

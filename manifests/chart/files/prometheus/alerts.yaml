@@ -96,8 +96,31 @@ spec:
             severity: critical
           annotations:
             summary: 'ARP or ND queries for the VIP {{ $labels.ip }} show an error: {{ $labels.what }}'
+        - alert: CrierNodeFailsTests
+          expr: sum by (failing_node) (crier_speaker_failing_vips) > 0
+          for: 1m
+          labels:
+            severity: warning
+          annotations:
+            summary: 'VIPs fail through the node {{ $labels.failing_node }}, but work through another one'
+            description: >-
+              Check its firewall (FORWARD), ip_forward, kube-proxy's rules, its routes to pods, and its own pods.
+              crier status lists the VIPs that had to stay.
+        - alert: CrierNoDefaultGateway
+          # Only for a node that owns a VIP of that family, while another node has a gateway.
+          expr: >-
+            max by (node, instance, family) (
+            label_replace(metallb_speaker_announced{protocol="layer2",ip!~".*:.*"}, "family", "IPv4", "", "")
+            or label_replace(metallb_speaker_announced{protocol="layer2",ip=~".*:.*"}, "family", "IPv6", "", ""))
+            and on (instance, family) crier_speaker_default_gateway_up == 0
+            and on (family) crier_speaker_default_gateway_up == 1
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: '{{ $labels.node }} has no working {{ $labels.family }} default gateway, so routed clients of its VIPs fail'
         - alert: CrierSpeakerDown
-          # The second metric only finds Crier's namespace.  After five minutes, the node loses its VIPs.
+          # The second metric only finds Crier's namespace.
           expr: up{container="speaker"} == 0 and on (namespace) crier_controller_leading
           for: 2m
           labels:
