@@ -78,16 +78,22 @@ FRR = {
 
 
 def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
-    """Return the metrics of a speaker without BGP sessions.  `keeping`: also of persistence and egress."""
+    """Return the metrics of a speaker without BGP sessions.  `keeping`: also those of the features."""
     dataplane = DataPlaneState(
         Hello(protocol=1, node="n", generation=0, membership=True, controlplane_starts=1)
     )
     unused: Any = None
-    rules = (*Report(settings(), dataplane, unused).metrics(), *list_metrics(unused)) if keeping else ()
-    more = [*metrics.families(list, native=native), *process_metrics.families("crier_speaker_dataplane")]
-    return Metrics(
-        "n", dataplane, more=[*more, *rules, *ServingTests.list_metrics(unused), Failures().metric]
+    rules = (
+        (
+            *Report(settings(), dataplane, unused).metrics(),
+            *list_metrics(unused),
+            *ServingTests.list_metrics(unused),
+        )
+        if keeping
+        else ()
     )
+    more = [*metrics.families(list, native=native), *process_metrics.families("crier_speaker_dataplane")]
+    return Metrics("n", dataplane, more=[*more, *rules, Failures().metric])
 
 
 def controller() -> Registry:
@@ -180,14 +186,14 @@ TIMES: dict[str, dict[str, Any]] = {
     },
     "CrierNoDefaultGateway": {  # not for c, which has no VIP, nor for IPv6, which a does not announce
         "series": {
-            BY_LAYER2: "1x20",
+            BY_LAYER2.replace("}", ',node="n"}'): "1x20",
             **{
                 f'crier_speaker_default_gateway_up{{family="{family}",instance="{name}"}}': f"{works}x20"
                 for family in ("IPv4", "IPv6")
                 for name, works in ("a0", "b1", "c0")
             },
         },
-        "labels": {"family": "IPv4", "instance": "a", "severity": "warning"},
+        "labels": {"family": "IPv4", "instance": "a", "node": "n", "severity": "warning"},
     },
     "CrierLoopLate": {
         "series": {'crier_speaker_dataplane_loop_late_p99_seconds{pod="a"}': "0 1 " * 10 + "0"},
