@@ -1,8 +1,8 @@
 """Tells a reboot of the node from an upgrade of its speaker.  Both begin with SIGTERM.
 
 In an upgrade, the node goes on serving, and keeps its VIPs and routes.  In a reboot, its pods end, but its
-kernel may reply for a minute.  The sign of a reboot is that kube-proxy ends, too.  Each of the speaker's two
-processes checks that by itself, because systemd sends the signal to both.
+kernel may reply for a minute.  The sign of a reboot is that the kubelet or kube-proxy ends, too.  Each of the
+speaker's two processes checks that by itself, because systemd sends the signal to both.
 """
 
 from __future__ import annotations
@@ -11,19 +11,39 @@ from typing import Final
 
 import trio
 
-KUBE_PROXY_STOP_TIME: Final = 0.3
-"""Seconds by which kube-proxy may get its SIGTERM later than the speaker."""
+from crier.net.tcp_check import find_connect_error
+
+SIGNAL_SPREAD: Final = 0.3
+"""Seconds by which another program may get its SIGTERM later than the speaker."""
+KUBELET_HEALTH_PORT: Final = 10248
+_HOSTS: Final = ("127.0.0.1", "::1")  # K3s with IPv6 has only the latter
+_CONNECT_TIMEOUT, _REPLY_TIMEOUT = 5.0, 1.0
 
 
-async def does_kube_proxy_stop() -> bool:
-    """Return whether a kube-proxy that has worked until now is gone in a moment; in doubt, False."""
-    # The data plane has no other use for an HTTP library, which would cost memory all the time.
-    from crier.net.kube_proxy import HEALTH, http_get
+class RebootCheck:
+    """Watches only programs that it has seen run, so that in doubt a stop is an upgrade."""
 
-    await trio.sleep(KUBE_PROXY_STOP_TIME)
-    # An open port proves nothing, because a process takes a while to exit on a busy node.
-    host, port = HEALTH
-    for address in (host, "::1"):  # K3s with IPv6 has only the latter
-        if (await http_get(address, port, "/healthz")).state != "absent":
+    def __init__(self) -> None:
+        self._has_kubelet = False
+
+    async def find_kubelet(self) -> None:
+        """Look for the kubelet's health port.  Call this at the start."""
+        errors = [await find_connect_error(host, KUBELET_HEALTH_PORT, _CONNECT_TIMEOUT) for host in _HOSTS]
+        self._has_kubelet = None in errors
+
+    async def is_reboot(self, *, has_kube_proxy: bool) -> bool:
+        if not (self._has_kubelet or has_kube_proxy):
             return False
-    return True
+        # The data plane has no other use for an HTTP library, which would cost memory all the time.
+        from crier.net.kube_proxy import HEALTH, http_get
+
+        async def has_ended(port: int) -> bool:
+            # An open port proves nothing, because a process takes a while to exit on a busy node.
+            return {(await http_get(host, port, "/healthz")).state for host in _HOSTS} == {"absent"}
+
+        await trio.sleep(SIGNAL_SPREAD)
+        with trio.move_on_after(_REPLY_TIMEOUT):
+            if has_kube_proxy and await has_ended(HEALTH[1]):
+                return True
+            return self._has_kubelet and await has_ended(KUBELET_HEALTH_PORT)
+        return False

@@ -61,7 +61,7 @@ from speaker.ipc.messages import (
     VipStatuses,
 )
 from speaker.metrics import Metrics
-from speaker.node_shutdown import does_kube_proxy_stop
+from speaker.node_shutdown import RebootCheck
 from speaker.settings import BgpType, Settings
 
 log = logs.get(__name__)
@@ -89,6 +89,7 @@ class ControlPlane:
         self._recorder = Recorder(api, events.COMPONENT, host=hello.node)
         self._failures = Failures(lambda failure: self._record_event(events.part_failed(hello.node, failure)))
         self._kube_proxy = KubeProxyWatch(hello.node, self._record_event, link.send)
+        self.reboot_check = RebootCheck()
         self.dataplane = dataplane = DataPlaneState(hello)
         self.watches = watches = Watches(settings)
         self.metrics = self._make_metrics()
@@ -213,8 +214,9 @@ class ControlPlane:
 
     async def close(self) -> None:
         """End the BGP sessions cleanly, because the Pod stops."""
-        may_be_reboot = self.bgp.keeps_routes_after_stop and bool(self._kube_proxy.works)
-        await self.bgp.close(is_reboot=may_be_reboot and await does_kube_proxy_stop())
+        would_keep_routes, has_kube_proxy = self.bgp.keeps_routes_after_stop, bool(self._kube_proxy.works)
+        is_reboot = would_keep_routes and await self.reboot_check.is_reboot(has_kube_proxy=has_kube_proxy)
+        await self.bgp.close(is_reboot=is_reboot)
 
     async def _plan_and_send(self) -> None:
         """Plan, send and report after each change.  Never returns."""

@@ -56,6 +56,7 @@ async def run(settings: Settings, fd: int) -> None:
 
         await nursery.start(stop_on_signal, lambda _: asked_to_stop.set(), (signal.SIGTERM,))
         nursery.start_soon(stop)
+        nursery.start_soon(controlplane.reboot_check.find_kubelet)
         await controlplane.run()
 
 

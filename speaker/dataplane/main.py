@@ -31,7 +31,7 @@ from speaker.dataplane.settings import DataPlaneSettings
 from speaker.dataplane.supervisor import Supervisor
 from speaker.excluded_interfaces import read_patterns_in_child
 from speaker.ipc.messages import LazyControlPlaneMessage, PingMember
-from speaker.node_shutdown import does_kube_proxy_stop
+from speaker.node_shutdown import RebootCheck
 from speaker.settings import PROGRAM, Settings
 
 log = logs.get(__name__)
@@ -91,8 +91,10 @@ async def serve(
         gc_tuning.freeze_after_slow_collections()  # later collections skip the surviving objects
         program.start_soon(gc_tuning.collect_regularly, COLLECT_INTERVAL)
         log.info("started", node=settings.node_name, pid=os.getpid())
+        reboot_check = RebootCheck()
+        program.start_soon(reboot_check.find_kubelet)
         await asked_to_stop.wait()
-        await _leave(dataplane, controlplane)
+        await _leave(dataplane, controlplane, reboot_check)
         log.info("stopped")
         program.cancel_scope.cancel()
 
@@ -132,13 +134,16 @@ async def _end_without_address(gossip: Gossip) -> None:
     raise OSError(why)
 
 
-async def _leave(dataplane: DataPlane, controlplane: Supervisor) -> None:
+async def _leave(dataplane: DataPlane, controlplane: Supervisor, reboot_check: RebootCheck) -> None:
     """Hand the VIPs over, withdraw the routes, and then end the BFD sessions."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(controlplane.stop)
-        may_be_reboot = dataplane.core.keeps_vips_after_stop and dataplane.core.own.kube_proxy.works
-        if is_reboot := may_be_reboot and await does_kube_proxy_stop():
-            log.info("node_shuts_down", why="kube-proxy has stopped, too")
+        would_keep_vips, has_kube_proxy = (
+            dataplane.core.keeps_vips_after_stop,
+            dataplane.core.own.kube_proxy.works,
+        )
+        if is_reboot := would_keep_vips and await reboot_check.is_reboot(has_kube_proxy=has_kube_proxy):
+            log.info("node_shuts_down", why="the kubelet or kube-proxy has stopped, too")
         await dataplane.leave(is_reboot=is_reboot)
     dataplane.bfd.leave()
     dataplane.reports.events.forward(_LAST_EVENTS)
