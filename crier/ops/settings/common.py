@@ -90,7 +90,7 @@ class CommonSettings:
     pod_failover: bool = flags.switch(
         "--pod-failover",
         env="CRIER_POD_FAILOVER",
-        help="take the pods of a dead node out of all Services at once; set it for speakers and controllers",
+        help="take a dead node's pods out of all Services in seconds; set it for speakers and controllers",
     )
     pprof_bind_address: str = flags.text(
         "--pprof-bind-address",
