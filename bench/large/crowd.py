@@ -54,9 +54,12 @@ REAL_VIPS: Final = range(9, 100, 10)
 
 
 def name_members(number: int) -> list[str]:
-    """Return names that rank behind the other real speakers as watchers of the last one."""
+    """Return names that rank behind the other real speakers as watchers of the last one.
+
+    They sort just before that node, so that real speakers follow it in the ring, and send its test SYNs.
+    """
     lowest = min(rank(REAL[-1], name) for name in REAL[:-1])
-    names = (f"worker-{each:05}.rack.example" for each in count())
+    names = (f"{REAL[-2]}-{each:05}.rack.example" for each in count())
     return list(islice((name for name in names if rank(REAL[-1], name) < lowest), number))
 
 

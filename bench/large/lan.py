@@ -34,6 +34,8 @@ from lab.host import netns, run_directory
 from lab.host.process import descendants, read_cpu_seconds
 from lab.host.realtime import PRIORITY, Arrivals
 from lab.lan import Host
+from lab.outside.network import start_server
+from lab.outside.server import PORT
 from lab.rest import Object, Rest
 from speaker.dataplane.main import COLLECT_INTERVAL
 
@@ -42,12 +44,17 @@ ARP_INTERVAL: Final = 0.002
 """Seconds between two queries.  Each node is asked every 6 ms."""
 PATIENCE: Final = 300.0
 REALTIME: Final = os.SCHED_FIFO | os.SCHED_RESET_ON_FORK
+SERVE_ALL_VIPS: Final = f"""table ip vips {{ chain serve {{ type nat hook prerouting priority dstnat
+    tcp dport 80 redirect to :{PORT}; }}; }}"""
 
 
 class _Cluster(Cluster):
-    """It has no pods and no kube-proxy, which would only compete for the CPUs."""
+    """It has no kube-proxy, which would compete for the CPUs.  One rule lets each node accept test SYNs."""
 
     async def start_node(self, name: str) -> None:
+        host = self.lan.nodes[name]
+        start_server(self.processes, f"server-{name}", host.netns, [host.ipv4])
+        netns.nft(host.netns, SERVE_ALL_VIPS)
         await trio.to_thread.run_sync(
             self.kubelet.run_pod, f"speaker-{name}", "speaker", self.lan.nodes[name]
         )
