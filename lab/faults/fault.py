@@ -45,6 +45,8 @@ class Fault:
     """The flags that `crier why` needs to see the fault."""
     causes_outage: bool = True
     """True if clients of this Service get no reply, or not always."""
+    moves_vip: bool = False
+    """True if the VIP soon leaves the faulty node, so that `crier why` may find the Service healthy."""
     is_outside_crier: bool = False
     """True if Crier is not responsible for the Service, so that `crier status` need not mention it."""
     simulated: str = ""

@@ -15,6 +15,7 @@ import sys
 from collections.abc import Iterable
 from typing import Final
 
+from lab import illnesses
 from lab.faults.fault import Fault, Step
 from lab.faults.stage import Stage
 from lab.faults.steps import (
@@ -30,6 +31,7 @@ from lab.faults.steps import (
     run_suggested_command,
     serve_on,
 )
+from lab.illnesses import Illness
 from lab.node.kubelet import CONTROLLER_POD, backend_pod, node_status, speaker_pod
 from lab.rest import Object
 
@@ -65,6 +67,11 @@ async def kill_proxy(stage: Stage) -> None:
     process.expected = True
     process.kill_tree()
     patch(f"service/{NEW_SERVICE}", ports=OTHER_PORT)(stage)
+
+
+async def stop_forwarding(stage: Stage) -> None:
+    stage.victim = await stage.owner("web")
+    await illnesses.cause(stage.cluster, stage.victim, Illness.NO_FORWARDING)
 
 
 def start_proxy(stage: Stage) -> None:
@@ -203,6 +210,7 @@ FAULTS: Final = (
         repair=(lambda stage: stage.process(f"datapath-{stage.victim}").send(signal.SIGCONT),),
         cleanup=(delete_service(),),
         service=NEW_SERVICE,
+        moves_vip=True,
         simulated="the lab's program for kube-proxy, with its health port",
     ),
     Fault(
@@ -214,7 +222,17 @@ FAULTS: Final = (
         repair=(start_proxy,),
         cleanup=(delete_service(),),
         service=NEW_SERVICE,
+        moves_vip=True,
         simulated="the lab's program for kube-proxy, with its health port",
+    ),
+    Fault(
+        name="no-forwarding",
+        description="a firewall drops what the node with the address should forward",
+        cause=r"node-\d: test SYNs to .* fail through it.*FORWARD",
+        remedy=r"on node-\d: tcpdump",
+        inject=(stop_forwarding,),
+        repair=(lambda stage: illnesses.repair(stage.cluster, stage.victim, Illness.NO_FORWARDING),),
+        moves_vip=True,
     ),
     Fault(
         name="strict-arp",

@@ -64,6 +64,10 @@ def _check(report: dict[str, Any], *, services: int) -> None:
             assert vip["gratuitous_ms"] is not None, "the successor announced itself"
 
 
+def test_vips_leave_a_node_that_stops_forwarding(tmp_path: Path) -> None:
+    _check(run_demo(tmp_path, "--scenario", "no-forwarding"), services=2)
+
+
 def test_all_scenarios_on_three_nodes(tmp_path: Path) -> None:
     report = run_demo(tmp_path, "--scenario", "all")
     assert report["nodes"] == 3

@@ -140,6 +140,7 @@ class Examiner:
                 tool
                 for tool in report.tools_without_problem
                 if not (fault.is_outside_crier and tool == "status")
+                if not (fault.moves_vip and tool == "why")
             ]
             content = content if fault.causes_outage else []
             if named and not content:
