@@ -104,7 +104,7 @@ PROFILES: Final[Mapping[Kind, EventProfile]] = {
     Kind.PROXY: EventProfile(2, ("programs",), 0, starts_programs=True),
     Kind.MOVE: EventProfile(25, (), 0),
     Kind.FLOOD: EventProfile(3, ("switch",), 1),
-    Kind.NO_FORWARDING: EventProfile(3, ("pods",), 1, extra_seconds=5),
+    Kind.NO_FORWARDING: EventProfile(3, ("pods",), 1, extra_seconds=8),
     Kind.NO_API: EventProfile(2, ("programs",), 1, extra_seconds=5),
 }
 
