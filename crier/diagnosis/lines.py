@@ -17,10 +17,9 @@ from typing import Final
 from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
 from crier.diagnosis.dynamic_pools import describe_origin
 from crier.diagnosis.vips import VipLine
-from crier.inspect.cluster import ClusterState, Controller, Speaker
+from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerDocument, SpeakerMember
 from crier.kube.model.dynamic_pools import DynamicState
-from crier.kube.model.node import Node
 from crier.kube.model.pool import Counters, PoolObject
 from crier.ops.text import short_list
 from crier.version import sort_key
@@ -70,7 +69,7 @@ class NodeLine:
     draining: tuple[str, ...]
     """Addresses that `crier drain` moved off the node, or `*` for all."""
     vips: int
-    """Number of VIPs for which the node responds to ARP or NDP."""
+    """Number of VIPs for which the node, or its stand-in, responds to ARP or NDP."""
     bgp: tuple[SessionLine, ...]
     """The node's BGP sessions."""
     loop_late_ms: float
@@ -195,21 +194,35 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     with_full_member_list = {
         node for node, each in cluster.speaker_reports.items() if each.members and not each.lacks_members
     }
-    reports = {name: states for name, states in cluster.member_reports.items() if states}
-    vip_counts = Counter(node for vip in vips for node in vip.answering)
+    by_member = {name: states for name, states in cluster.member_reports.items() if states}
+    away = {name for name, states in by_member.items() if all(member.away for member in states)}
+    vip_counts = Counter(vip.owner if vip.owner in away else node for vip in vips for node in vip.answering)
     timeouts = _find_longest_timeouts(cluster)
-    return tuple(
-        _node_line(
-            name,
-            cluster.nodes.get(name),
-            speakers.get(name),
-            reports.get(name, Counter()),
+
+    def summarize(name: str) -> NodeLine:
+        node, speaker, reports = cluster.nodes.get(name), speakers.get(name), by_member.get(name, Counter())
+        line = NodeLine(
+            name=name,
+            speaker=speaker.pod.name if speaker else "",
+            version="",
+            responding=False,
+            error=speaker.error if speaker else "it has no speaker",
+            state=_find_gossip_state(reports),
+            reachable_for=sum(count for member, count in reports.items() if member.reachable),
             asked=len(with_full_member_list) - (name in with_full_member_list),
+            excluded=node is not None and node.excluded,
+            draining=tuple(sorted(node.drained)) if node else (),
             vips=vip_counts[name],
-            failure_timeout=timeouts.get(name, 0.0),
+            bgp=(),
+            loop_late_ms=0.0,
+            failure_timeout_ms=round(timeouts.get(name, 0.0) * 1000),
+            # More than half of the other speakers must say so.
+            away=2 * sum(count for member, count in reports.items() if member.away) > reports.total(),
+            hung=2 * sum(count for member, count in reports.items() if member.hung) > reports.total(),
         )
-        for name in sorted({*cluster.nodes, *speakers, *reports})
-    )
+        return _add_own_report(line, speaker.document) if speaker and speaker.document else line
+
+    return tuple(map(summarize, sorted({*cluster.nodes, *speakers, *by_member})))
 
 
 def _find_longest_timeouts(cluster: ClusterState) -> dict[str, float]:
@@ -221,40 +234,6 @@ def _find_longest_timeouts(cluster: ClusterState) -> dict[str, float]:
         for name in document.dataplane.awaited_nodes:
             timeouts[name] = max(document.dataplane.hiccup_time, timeouts.get(name, 0.0))
     return timeouts
-
-
-def _node_line(
-    name: str,
-    node: Node | None,
-    speaker: Speaker | None,
-    reports: Counter[SpeakerMember],
-    *,
-    asked: int,
-    vips: int,
-    failure_timeout: float,
-) -> NodeLine:
-    """Summarise a node.  `reports` counts the other speakers by the state in which they see this node."""
-    document = speaker.document if speaker else None
-    line = NodeLine(
-        name=name,
-        speaker=speaker.pod.name if speaker else "",
-        version="",
-        responding=False,
-        error=speaker.error if speaker else "it has no speaker",
-        state=_find_gossip_state(reports),
-        reachable_for=sum(count for member, count in reports.items() if member.reachable),
-        asked=asked,
-        excluded=node is not None and node.excluded,
-        draining=tuple(sorted(node.drained)) if node else (),
-        vips=vips,
-        bgp=(),
-        loop_late_ms=0.0,
-        failure_timeout_ms=round(failure_timeout * 1000),
-        # More than half of the other speakers must say so.
-        away=2 * sum(count for member, count in reports.items() if member.away) > reports.total(),
-        hung=2 * sum(count for member, count in reports.items() if member.hung) > reports.total(),
-    )
-    return _add_own_report(line, document) if document else line
 
 
 def _add_own_report(line: NodeLine, document: SpeakerDocument) -> NodeLine:

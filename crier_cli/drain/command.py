@@ -83,11 +83,8 @@ def _warn_of_own_addresses(cluster: ClusterState, node: str) -> None:
     """Name the Services that have the node's own address, because no other node can take that over."""
     for vip in vip_lines(cluster):
         if vip.is_node_address and vip.owner == node:
-            text = (
-                f"{short_list(vip.services)} stays on {node}, "
-                f"because {vip.address} is that node's own address"
-            )
-            Output(sys.stderr).say(f"warning: {text}")
+            why = f"{vip.address} is that node's own address"
+            Output(sys.stderr).say(f"warning: {short_list(vip.services)} stays on {node}, because {why}")
 
 
 async def report_connections(command: Command, cluster: ClusterState, node: str) -> tuple[int | None, Exit]:

@@ -78,9 +78,7 @@ class NodeDrain:
         if not stuck or self._force:
             await steps.update_drain_mark(self._command, self._node, _drain_all)
             stuck = await self._wait_until_gone(groups)
-            stuck += await self._wait_for_withdrawal(
-                [group for group in groups if self._is_announced_by_bgp(group)]
-            )
+            stuck += await self._wait_for_withdrawal(list(filter(self._is_announced_by_bgp, groups)))
         return Drained(self._node, not stuck, tuple(moved), tuple(stuck))
 
     async def _move_all(self, waiting: deque[AddressGroup]) -> list[Moved | Stuck]:
@@ -243,11 +241,7 @@ class NodeDrain:
 
     def _is_on_node(self, group: AddressGroup, owners: steps.VipOwners) -> bool:
         """Return True if the node has the group in layer 2, should have it, or announces it by BGP."""
-        # By the speakers' reports, the node replies to ARP for an address, or some speaker names it as owner.
-        is_reported = any(
-            self._node in owners.responders.get(address, ()) or self._node in owners.owners.get(address, ())
-            for address in group.addresses
-        )
+        is_reported = any(owners.may_be_on(self._node, each, was_there=False) for each in group.addresses)
         is_elected = any(self._node == shift.before for shift in self._shifts(group))
         return is_reported or is_elected or self._is_announced_by_bgp(group)
 

@@ -95,3 +95,9 @@ def test_a_vip_that_the_speakers_leave_with_a_crashed_speaker_is_predicted_there
     state = change_documents(cluster(placed={"web": "iris1"}), members=members)
     (shift,) = simulate(state, "drain", "iris1").shifts
     assert (shift.before, shift.outcome) == ("iris1", "moves")
+
+
+def test_a_crashed_speakers_vips_do_not_count_for_its_stand_in() -> None:
+    state = cluster(placed={"web": "iris1"}, answering={WEB: ["iris2"]})
+    state = change_documents(state, members=(SpeakerMember("iris1", away=True, hung=True),))
+    assert [node.vips for node in Survey(state).nodes] == [1, 0, 0]
