@@ -38,6 +38,8 @@ class Series(Enum):
     """Hosts send to another node.  The early rounds make up for a lost frame.  The late ones are for a port
     that the spanning tree blocks, which takes 30 to 50 s with the defaults of IEEE 802.1D.
     """
+    NEW = (0.0, 1.1, 2.2, 4.4, 8.0, 16.0, 24.0, 32.0, 42.0, 52.0, 62.0)
+    """The VIP has just been probed.  No client has an outage, so even the first round obeys the budget."""
     REMINDER = (0.0, 2.2, 32.0, 62.0)
     """The VIP has not moved now, but a host may have missed an earlier move."""
     ONCE = (0.0,)
@@ -50,6 +52,7 @@ class _Run(Struct):
     offsets: tuple[float, ...] = ()
     """The seconds from `began_at` until each remaining round."""
     due_at: float = inf
+    """-inf for the first round of a new VIP, which goes before all other paced rounds."""
     ticket: int = -1
     """Identifies the key's valid entry among the paced rounds.  Those with other tickets are ignored."""
     urgent_at: float = inf
@@ -59,6 +62,10 @@ class _Run(Struct):
     """True if another speaker has announced the VIP since the last round."""
     defended_at: float = -inf
     """When a round last exceeded the budget only because of such a frame, which may have been forged."""
+
+    @property
+    def kind(self) -> FrameKind:
+        return FrameKind.NEW_VIP if self.due_at == -inf else FrameKind.ANNOUNCEMENT
 
 
 class GratuitousSchedule(Generic[Key]):
@@ -92,7 +99,7 @@ class GratuitousSchedule(Generic[Key]):
             run.defended_at = now
             self._plan_urgent(key, run, -inf)
         elif (earliest := max(now, run.sent_at + MIN_INTERVAL)) < run.due_at:
-            self._plan(key, run, earliest)
+            self._plan(key, run, -inf if series is Series.NEW else earliest)
 
     def note_overwritten(self, key: Key) -> None:
         """Let the next `start` count as a move.  A paced round could leave the hosts misled for seconds."""
@@ -113,8 +120,8 @@ class GratuitousSchedule(Generic[Key]):
 
     def _finish_round(self, key: Key, now: float) -> None:
         """Count a round's frames, and plan the next round."""
-        self._budget.spend(FrameKind.ANNOUNCEMENT, now, self._count_frames(key))
         run = self._runs[key]
+        self._budget.spend(run.kind, now, self._count_frames(key))
         run.sent_at, run.is_overwritten = now, False
         if run.urgent_at == -inf:
             self._plan_urgent(key, run, now + WINDOW)
@@ -150,6 +157,6 @@ class GratuitousSchedule(Generic[Key]):
         while self._paced:
             at, ticket, key = self._paced[0]
             if key in self._runs and self._runs[key].ticket == ticket:
-                return max(at, self._budget.free_at(FrameKind.ANNOUNCEMENT))
+                return max(at, self._budget.free_at(self._runs[key].kind))
             heapq.heappop(self._paced)
         return inf

@@ -30,6 +30,8 @@ from speaker.settings import ConflictPolicy
 
 PROBES: Final = 3
 """Number of probes for an address (PROBE_NUM in RFC 5227)."""
+MAX_PROBE_DELAY: Final = 10.0
+"""Seconds that peers allow for probes to wait for the budget of frames, before they expect ARP replies."""
 RETRY_INTERVAL: Final = 10.0
 """Seconds until the next probes for an address that another host has."""
 

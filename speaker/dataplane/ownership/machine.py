@@ -23,9 +23,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from speaker.dataplane.l2.budget import FrameKind
 from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.ownership import legacy_speakers, verdicts
-from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL, find_first_probe_delay
+from speaker.dataplane.ownership.conflicts import (
+    MAX_PROBE_DELAY,
+    PROBES,
+    RETRY_INTERVAL,
+    find_first_probe_delay,
+)
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.decision import Decision, Facts, Result, collect_facts, decide
 from speaker.dataplane.ownership.effects import (
@@ -58,10 +64,11 @@ from speaker.dataplane.ownership.state import (
     Probing,
     Responding,
     StandingIn,
+    Trigger,
     VipState,
     Waiting,
 )
-from speaker.dataplane.ownership.timers import NEVER
+from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 
 MAX_STEPS: Final = 3
 """Largest number of decisions for one event.  The longest chain: a stand-in outbids another speaker's record,
@@ -78,6 +85,8 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     vip.entry = election.choose_entry(vip.entries)
     if vip.verdicts:
         vip.entry = verdicts.rank_candidates(vip, vip.entry)
+    if vip.probed_until == LONG_AGO and (cause.trigger is Trigger.NEW_ADDRESS or context.is_untried(vip)):
+        vip.probed_until = now + PROBES * context.probe_interval + MAX_PROBE_DELAY
     for _ in range(MAX_STEPS):
         # `decide` assumes that all speakers keep records, so correct its input and output for legacy ones.
         facts = legacy_speakers.adapt_facts(election, vip, collect_facts(context, vip, now), now)
@@ -229,9 +238,8 @@ class Actions:
         has_restarted = facts.record.node == self._me or not facts.has_joined
         # If a handover is cancelled, the successor may have attracted the clients.
         has_moved = not has_restarted or isinstance(step.before, HandingOver)
-        self._effects.append(
-            AnnounceTakeover(step.vip.address, Series.MOVE if has_moved else Series.REMINDER)
-        )
+        series = Series.NEW if isinstance(step.before, Probing) else Series.MOVE
+        self._effects.append(AnnounceTakeover(step.vip.address, series if has_moved else Series.REMINDER))
 
     def stop_responding(self, step: Step) -> None:
         """End the ARP replies or the ARP probes, if there were any."""
@@ -259,9 +267,11 @@ class Actions:
         """Send the next ARP probe if the budget has room, and set the timer for the next attempt."""
         self._timers.set(vip.address, self._now + self._context.probe_interval, NextProbe())
         self._context.resize_budget()
-        if self._context.budget.take_request(self._now):
+        if self._context.budget.take_request(self._now, kind=FrameKind.NEW_VIP):
             phase.left -= 1
             self._effects.append(SendProbe(vip.address, phase.interfaces))
+        else:
+            self._timers.set(vip.address, self._context.budget.queue_probe(self._now), NextProbe())
 
     def probe_later(self, step: Step) -> None:
         self._timers.set(step.vip.address, self._now + RETRY_INTERVAL, NextProbe())

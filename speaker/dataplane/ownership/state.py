@@ -211,6 +211,8 @@ class VipState:
     """MAC address of the last other host that used the address."""
     claimed_at: float = LONG_AGO
     """When that host used it."""
+    probed_until: float = LONG_AGO
+    """By when the owner of a new address has ended its probes, even if they wait for its budget of frames."""
     phase: Phase = IDLE
     verdicts: tuple[tuple[NodeVerdict, float], ...] = ()
     """What speakers have found out about the VIP on some nodes, each with the time at which it expires."""

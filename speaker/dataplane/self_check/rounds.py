@@ -138,6 +138,9 @@ class SelfChecks:
         def admit(address: str) -> bool:
             if (query := self._make_query(address, subnets)) is None:
                 return True  # nothing is sent
+            vip = self._ownership.vip_state(address)
+            if vip and vip.record is None and now < vip.probed_until and address not in self._claimed:
+                return False  # its owner may still probe, and writes the first record when it responds
             if has_room := self._charge(query, queries, now):
                 queries.append(query)
             return has_room

@@ -243,6 +243,6 @@ def test_many_new_vips_are_probed_for_in_groups() -> None:
     # A group of 64 starts every 0.02 s, and can coincide with the later probes of another group.
     assert max(probes.values()) <= 2 * 64
     assert all(answered[address] >= first[address] + PROBE_TIME - 1e-6 for address in first)
-    # The budget has one frame for each VIP in a window.
-    assert all(sum(count for at, count in probes.items() if 0 <= at - start < 1) <= 1000 for start in probes)
+    # The budget has two frames for each VIP in a window.
+    assert all(sum(count for at, count in probes.items() if 0 <= at - start < 1) <= 2000 for start in probes)
     assert max(answered.values()) < 1.0 + PROBE_TIME + 4 * WINDOW
