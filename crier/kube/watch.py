@@ -49,6 +49,7 @@ LIST_TIMEOUT: Final = 30.0
 _SHORT_WATCH: Final = 1.0
 """A watch that ends within this many seconds without an event counts as a failure. The next one then starts
 after a pause, so that this program cannot flood the API."""
+MAX_DEFERRED: Final = 256
 MAX_DELETED: Final = 2048
 """Limit for the deleted objects whose version is remembered. It shows that a late event about them is old."""
 
@@ -61,6 +62,10 @@ class Mirror(Generic[T]):
         self.decode = decode
         self.merge: Callable[[T, T], T] | None = None
         """If set, it gets each new version of an object and the stored one, and returns what to store."""
+        self.is_wanted: Callable[[T], bool] = lambda _: True
+        """An object enters the copy only once this returns True for it.  It then stays until its deletion."""
+        self.can_wait: Callable[[Change[T]], bool] | None = None
+        """If set, the watch's thread asks it whether a change may stay unapplied until `take_changes`."""
         self.synced = False
         """True after the first complete list of the objects. It never becomes False again."""
         self.connected = False
@@ -84,10 +89,11 @@ class Mirror(Generic[T]):
         self._versions: dict[str, int] = {}
         """The newest known version of each object, also of objects that were deleted recently."""
         self._deleted: deque[str] = deque()
+        self._deferred: deque[Change[T]] = deque()
         self._watching: trio.CancelScope | None = None
 
     @property
-    def objects(self) -> Mapping[str, T]:
+    def objects(self) -> MappingProxyType[str, T]:
         """All objects by their keys, `namespace/name` or, for a kind without namespaces, `name`.
 
         The mapping is read-only. It always shows the present state of the copy.
@@ -127,8 +133,19 @@ class Mirror(Generic[T]):
         """Do the same as `take_changes`, but also return the time of each change (`monotonic`)."""
         if self._changes is None:
             raise RuntimeError("this Mirror was created without keep_changes")
+        self.apply_deferred()
         changes, self._changes = self._changes, {}
         return changes
+
+    def defer(self, changes: list[Change[T]]) -> bool:
+        """Queue changes in the watch's thread.  Return True if it need not wake trio, which costs more."""
+        if self.can_wait is None or not changes or len(self._deferred) >= MAX_DEFERRED:
+            return False
+        self._deferred.extend(changes)  # first, because the answer can change at any moment
+        return all(map(self.can_wait, changes))
+
+    def apply_deferred(self) -> bool:
+        return sum(self.apply(self._deferred.popleft()) for _ in range(len(self._deferred))) > 0
 
     def apply(self, change: Change[T], *, listed: bool = False, received_at: float = 0.0) -> bool:
         """Apply a change to the copy. Return True if the copy is different now.
@@ -149,7 +166,7 @@ class Mirror(Generic[T]):
         new, old = change.object, self._objects.get(change.key)
         if self.merge is not None and new is not None and old is not None:
             new = self.merge(new, old)
-        if new == old:
+        if new == old or (old is None and new is not None and not self.is_wanted(new)):
             return had_error
         if new is None:
             del self._objects[change.key]
@@ -387,7 +404,7 @@ class _Watcher(Generic[T]):
                 received_at = monotonic()
                 changes, version, error = self._decoder.decode_events(lines)
                 # This thread waits until the changes are applied. So it does not read too many events.
-                if changes or version:
+                if (changes or version) and not self._mirror.defer(changes):
                     trio.from_thread.run_sync(
                         self._received, handle, generation, changes, version, received_at
                     )
@@ -420,9 +437,9 @@ class _Watcher(Generic[T]):
             self._changed()
 
     def _apply(self, changes: list[Change[T]], received_at: float, *, listed: bool = False) -> bool:
-        apply = self._mirror.apply
+        apply, was_behind = self._mirror.apply, self._mirror.apply_deferred()
         differences = [apply(change, listed=listed, received_at=received_at) for change in changes]
-        return any(differences)
+        return was_behind or any(differences)
 
 
 class _StreamHandle:

@@ -72,7 +72,7 @@ class EndpointPort:
     port: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, weakref_slot=True)
 class EndpointSlice(Namespaced):
     """The fields of an EndpointSlice that Crier uses."""
 

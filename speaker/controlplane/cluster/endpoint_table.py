@@ -1,4 +1,4 @@
-"""Finds the nodes on which each Service has endpoints.
+"""Finds the nodes on which each served Service has endpoints.
 
 The planners of layer 2 and BGP need only these nodes, and not each pod.  So `EndpointTable` counts the
 endpoints on each node, and builds one artificial EndpointSlice for each Service from the counts.  Users can
@@ -16,12 +16,13 @@ from array import array
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from functools import lru_cache
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 from crier.kube.model.endpoints import Endpoint, EndpointNodes, EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.watch import Mirror
+from crier.kube.watch_events import Change
 
 ELSEWHERE: Final = "-"
 """Replaces the name of any node that does not exist.  No node can have this name."""
@@ -40,6 +41,11 @@ class Place(NamedTuple):
     serving: bool
 
 
+# Most Services have only a few endpoints, so many can share one object.  It goes with its last user.
+_COUNTS: Final = WeakValueDictionary[frozenset[tuple[Place, int]], Counter[Place]]()
+_SLICES: Final = WeakValueDictionary[frozenset[tuple[Place, int]], EndpointSlice]()
+
+
 class EndpointTable:
     """Indexes the EndpointSlices by their Service."""
 
@@ -56,10 +62,20 @@ class EndpointTable:
         """For each slice, its Service and the number of its endpoints in each place."""
         self._counts_by_service: dict[str, Counter[Place]] = {}
         """The same numbers for each Service."""
+        self._served: set[str] = set()
+        slices.can_wait = self._is_unserved
 
-    def update(self) -> set[str]:
-        """Read the changes of the slices and nodes.  Return the Services whose endpoints have changed."""
+    def _is_unserved(self, change: Change[EndpointNodes]) -> bool:
+        versions = change.object, self._slices.objects.get(change.key)
+        return not any(each and each.service_key in self._served for each in versions)
+
+    def update(self, served: AbstractSet[str], others: AbstractSet[str]) -> set[str]:
+        """Count `served` from now on, but not `others`.  Return the Services whose endpoints changed."""
+        switched = (served - self._served) | (others & self._served)
+        self._served ^= switched  # before `take_changes`, or one of their changes could be left waiting
         changed = self._slices.take_changes()
+        if switched:
+            changed.update(key for key, each in self._slices.objects.items() if each.service_key in switched)
         # "" is the node of an endpoint that names none.
         names = {hash(name): name for name in ("", *self._nodes.objects)}
         if added_or_removed := names.keys() ^ self._names.keys():
@@ -69,17 +85,15 @@ class EndpointTable:
         return {service for service in services if self._update_service(service)}
 
     def _find_slices(self, hashes: AbstractSet[int]) -> Iterable[str]:
-        """Return the slices that name one of these nodes."""
+        """Return the counted slices that name one of these nodes."""
         if len(hashes) > _MAX_SEARCHED_NODES:
-            return self._slices.objects.keys()
+            return self._counts_by_slice.keys()
         encoded = [array("q", (number,)).tobytes() for number in hashes]
         return [
             key
-            for key, endpoint_slice in self._slices.objects.items()
-            if any(
-                node_hash in endpoint_slice.ready or node_hash in endpoint_slice.draining
-                for node_hash in encoded
-            )
+            for key, each in self._slices.objects.items()
+            if key in self._counts_by_slice
+            and any(node_hash in each.ready or node_hash in each.draining for node_hash in encoded)
         ]
 
     def _read_slice(self, key: str) -> set[str]:
@@ -88,7 +102,7 @@ class EndpointTable:
         if places:
             self._counts_by_service[old_service].subtract(places)
         endpoint_slice = self._slices.objects.get(key)
-        if endpoint_slice is None or not endpoint_slice.service_key:
+        if endpoint_slice is None or endpoint_slice.service_key not in self._served:
             return {old_service} - {""}
         places = self._count(endpoint_slice)
         self._counts_by_slice[key] = endpoint_slice.service_key, places
@@ -104,7 +118,7 @@ class EndpointTable:
         # Of the endpoints that neither are ready nor serve, note only whether this node has any.
         if hash(self._me) in array("q", endpoint_slice.unready):
             counts[Place(self._me, ready=False, serving=False)] = 1
-        return _share(frozenset(counts.items()))
+        return _COUNTS.setdefault(frozenset(counts.items()), counts)
 
     def _update_service(self, service: str) -> bool:
         """Update `by_service` for one Service.  Return whether it changed."""
@@ -122,17 +136,11 @@ class EndpointTable:
         return True
 
 
-@lru_cache(maxsize=4096)
-def _share(counts: frozenset[tuple[Place, int]]) -> Mapping[Place, int]:
-    """Return the same object for equal numbers, because most slices have only a few endpoints."""
-    return dict(counts)
-
-
-@lru_cache(maxsize=4096)
 def _make_slices(places: frozenset[tuple[Place, int]]) -> tuple[EndpointSlice, ...]:
-    """Return the same object for all Services with the same numbers of endpoints on the same nodes."""
+    """Return the same slice for all Services with the same numbers of endpoints on the same nodes."""
     endpoints: list[Endpoint] = []
     for place, count in sorted(places):
         # The plans only ask whether an endpoint has an address.
         endpoints += [Endpoint(("unknown",), place.node, place.ready, place.serving)] * count
-    return (EndpointSlice(namespace="", name="", service_key="", endpoints=tuple(endpoints)),)
+    made = EndpointSlice(namespace="", name="", service_key="", endpoints=tuple(endpoints))
+    return (_SLICES.setdefault(places, made),)

@@ -89,6 +89,7 @@ class Watches:
         decode = functools.partial(Service.decode_for_speaker, with_ports=settings.keep_connections)
         self.services = self._labels.mirror(decode, keep_changes=True)
         self.services.merge = Service.remember_placement
+        self.services.is_wanted = self._serves
         self.slices = Mirror(EndpointNodes.decode, keep_changes=True)
         self.nodes = Mirror(Node.decode, keep_changes=True)
         self.pools = Mirror(PoolObject.decode)
@@ -123,6 +124,9 @@ class Watches:
         """The confirmed addresses that lie in a pool, each with its node or host."""
         self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
         self._node_facts: frozenset[NodeFacts] = frozenset()
+
+    def _serves(self, service: Service) -> bool:
+        return service.is_load_balancer and (service.load_balancer_class or "") == self._settings.lb_class
 
     @property
     def own_lease(self) -> NodeFacts | None:
@@ -270,13 +274,14 @@ class Watches:
         nodes |= {name: replace(nodes[name], without_speaker=True) for name in without_speaker & nodes.keys()}
         pools = configuration.pools if configuration is not None else None
         changed = self._overwritten.update(self.services.take_changes(), self.services.objects, pools)
-        changed |= self._endpoints.update()
+        served = {service.key for service in self.find_services(changed) if self._serves(service)}
+        changed |= self._endpoints.update(served, changed - served)
         self._read_node_facts(configuration)
         self._views += 1
-        services = {**self.services.objects, **self._overwritten.restored}
+        services = self.services.objects | self._overwritten.restored
         return ClusterView(
             services,
-            dict(self._endpoints.by_service),
+            self._endpoints.by_service.copy(),
             nodes,
             configuration,
             # An API server's address may be a Service's VIP on purpose, and must then stay announced.

@@ -95,7 +95,7 @@ class L2Plan:
     """The VIPs for the data plane, and the decisions behind them."""
 
     grouped: GroupedVips = field(default_factory=GroupedVips)
-    services: Mapping[str, PlannedService] = field(default_factory=dict)
+    services: dict[str, PlannedService] = field(default_factory=dict)
     """The Services, by `namespace/name`.  Omits Services of another loadBalancerClass.  It is the same
     object as in the plan before if only nodes have changed."""
     selections: tuple[NodeSelection, ...] = ()
@@ -273,7 +273,7 @@ class L2Planner:
     def _make_plan(self, updates: dict[str, PlannedService | None]) -> L2Plan:
         """Return the plan after changes of some Services.  None removes a Service."""
         self._leave_out_excess(updates)
-        services = dict(self._plan.services)
+        services = self._plan.services.copy()
         for key, planned in updates.items():
             before = services.get(key)
             self._vips.replace(key, before.vips if before else (), planned.vips if planned else ())

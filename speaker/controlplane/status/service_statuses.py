@@ -14,7 +14,7 @@ the whole name.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
@@ -211,14 +211,13 @@ class CreateBackoff:
         is_first = now - created_at > BACKOFF_RESET_AFTER
         self._created[service] = (now, FIRST_CREATE_PAUSE if is_first else min(pause * 2, self._max_pause))
 
-    def forget_all_except(self, announced: Iterable[str], now: float) -> None:
+    def forget_all_except(self, announced: Container[str], now: float) -> None:
         """Forget the Services that this node no longer announces: it does not compete for their objects.
 
         The first pause still counts, for a VIP that comes and goes all the time.
         """
-        kept = set(announced)
         self._created = {
             service: (at, pause)
             for service, (at, pause) in self._created.items()
-            if service in kept or now < at + FIRST_CREATE_PAUSE
+            if service in announced or now < at + FIRST_CREATE_PAUSE
         }

@@ -121,8 +121,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
             return False
         if announced is not self._announced:
             before, self._announced = self._announced, announced
-            self._due |= before.keys() - announced.keys()
-            self._due.update(key for key, details in announced.items() if before.get(key) != details)
+            self._due.update(service for service, _ in before.items() ^ announced.items())
             self._create_backoff.forget_all_except(announced, trio.current_time())
         if (stand_in_nodes := self._get_stand_in_nodes()) != self._stand_in_nodes:
             self._due.update(service for service, _ in self._stand_in_nodes.items() ^ stand_in_nodes.items())

@@ -8,6 +8,7 @@ without a node.
 
 from __future__ import annotations
 
+import gc
 import json
 from collections.abc import Iterable
 
@@ -17,9 +18,9 @@ from hypothesis import strategies as st
 from crier.election.candidates import find_usable_endpoint_nodes
 from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
 from crier.kube.model.node import Node
-from crier.kube.watch import Mirror
+from crier.kube.watch import MAX_DEFERRED, Mirror
 from crier.kube.watch_events import Change
-from speaker.controlplane.cluster.endpoint_table import ELSEWHERE, EndpointTable
+from speaker.controlplane.cluster.endpoint_table import ELSEWHERE, EndpointTable, Place
 from speaker.features.persistence.plan import count_endpoints
 from tests.speaker.controlplane.builders import node
 
@@ -56,14 +57,20 @@ ENDPOINTS = st.lists(
 SLICES = st.tuples(st.sampled_from("xyz"), st.sampled_from(["web", "db", ""]), ENDPOINTS | st.none())
 
 
-@given(st.lists(st.tuples(st.lists(SLICES, max_size=3), st.sets(st.sampled_from(NAMES))), max_size=6))
+SERVICES = frozenset({"n/web", "n/db"})
+UNSERVED = st.sets(st.sampled_from(sorted(SERVICES)))
+
+
+@given(
+    st.lists(st.tuples(st.lists(SLICES, max_size=3), st.sets(st.sampled_from(NAMES)), UNSERVED), max_size=6)
+)
 def test_the_table_has_the_nodes_that_the_slices_name(steps):
     """It is the same as reading all slices and nodes at once, and each change is reported."""
     slices: Mirror[EndpointNodes] = Mirror(EndpointNodes.decode, keep_changes=True)
     nodes: Mirror[Node] = Mirror(Node.decode, keep_changes=True)
     table = EndpointTable(slices, nodes, "me")
     whole: dict[str, EndpointSlice] = {}
-    for changes, names in steps:
+    for changes, names, unserved in steps:
         for name, service, endpoints in changes:
             key = f"n/{name}"
             if endpoints is None:
@@ -76,10 +83,10 @@ def test_the_table_has_the_nodes_that_the_slices_name(steps):
         for name in NAMES:
             nodes.apply(Change(name, node(name) if name in names else None))
         before = dict(table.by_service)
-        changed = table.update()
+        changed = table.update(SERVICES - unserved, unserved)
         expected: dict[str, set[str]] = {}
         for each in whole.values():
-            if each.service_key and (found := find_usable_endpoint_nodes([each])):
+            if each.service_key in SERVICES - unserved and (found := find_usable_endpoint_nodes([each])):
                 expected.setdefault(each.service_key, set()).update(found)
         assert table.by_service.keys() == expected.keys()
         for service, named in expected.items():
@@ -102,9 +109,35 @@ def test_a_speaker_knows_the_pods_on_its_own_node_that_are_not_ready() -> None:
     table = EndpointTable(slices, Mirror(Node.decode, keep_changes=True), "me")
     data = encode("x", "web", [("me", False, False), ("other", False, False)])
     slices.apply(Change("n/x", EndpointNodes.decode(data)))
-    table.update()
+    table.update(SERVICES, set())
     ((found,),) = [each.endpoints for each in table.by_service["n/web"]]
     assert (found.node_name, found.ready, found.serving) == ("me", False, False)
+
+
+def test_services_share_equal_endpoints_and_no_outdated_version_stays() -> None:
+    slices: Mirror[EndpointNodes] = Mirror(EndpointNodes.decode, keep_changes=True)
+    nodes: Mirror[Node] = Mirror(Node.decode)
+    nodes.apply(Change("scaled", node("scaled")))
+    table = EndpointTable(slices, nodes, "me")
+    for pods in range(1, 30):
+        for name in ("web", "db"):
+            slices.apply(
+                Change(name, EndpointNodes.decode(encode(name, name, [("scaled", True, True)] * pods)))
+            )
+        table.update(SERVICES, set())
+    assert table.by_service["n/web"][0] is table.by_service["n/db"][0]
+    assert 0 < sum(type(each) is Place and each.node == "scaled" for each in gc.get_objects()) < 5
+
+
+def test_only_a_limited_number_of_unserved_changes_wait_and_none_is_lost() -> None:
+    slices: Mirror[EndpointNodes] = Mirror(EndpointNodes.decode, keep_changes=True)
+    table = EndpointTable(slices, Mirror(Node.decode), "me")
+    web, db = (
+        Change("x", EndpointNodes.decode(encode("x", name, [("a", True, True)]))) for name in ("web", "db")
+    )
+    assert sum(slices.defer([web]) for _ in range(2 * MAX_DEFERRED)) == MAX_DEFERRED
+    assert table.update({"n/web"}, set()) == {"n/web"}
+    assert not any(slices.defer([change]) for change in (web, db, Change("x", None)))
 
 
 def test_names_of_nodes_that_do_not_exist_take_little_memory() -> None:
