@@ -107,7 +107,7 @@ class Controller:
         self._labels = SelectedLabels()
         self.services = self._labels.mirror(Service.decode_for_controller, keep_changes=True)
         self.services.merge = Service.remember_placement
-        self.namespaces = self._labels.mirror(Namespace.decode_selected)
+        self.namespaces = self._labels.mirror(Namespace.decode_selected, keep_changes=True)
         self.pools: Mirror[PoolObject] = Mirror(PoolObject.decode)
         self.nodes: Mirror[Node] = Mirror(Node.decode)
         self.states: Mirror[ConfigurationState] = Mirror(ConfigurationState.decode)
@@ -296,6 +296,8 @@ class Controller:
         to_retry = self._placement.boundary.take_failed()
         to_observe = (changes.services | changes.moved | to_retry) - changes.busy
         self._features.begin_pass()
+        if namespaces := self.config.read_namespaces(self.namespaces):
+            changes.services.update(key for key in self._pass_services if key.partition("/")[0] in namespaces)
         if (yield from self._read_configuration(now)):
             changes.services.update(self._pass_services, self.allocator.table.assignments)
         for key in to_observe:
@@ -331,11 +333,10 @@ class Controller:
         return _Changes(changed, received_at, moved, frozenset(self.updater.queue.busy))
 
     def _read_configuration(self, now: float) -> Steps[bool]:
-        """Use the newest pools, namespaces, nodes and L2Advertisements.  True: reconcile all Services."""
+        """Use the newest pools, nodes and L2Advertisements.  True: reconcile all Services."""
         # These objects must be read in the same batch as the Services: their selectors may need labels that
         # an older copy of the Services lacks.
         config, old_advertisements = self.config, self.config.advertisements
-        has_new_namespaces = config.read_namespaces(self.namespaces)
         config.read_advertisements(self.l2_advertisements)
         has_new_pools = yield from config.read_pools(self.pools, now)
         self._nodes_changed |= has_new_pools  # a new pool may offer the address of a node
@@ -343,7 +344,7 @@ class Controller:
             self._read_nodes(now)
         if has_new_pools or config.advertisements != old_advertisements:
             self._placement.configure(self.allocator.table.pools.pools.values(), config.advertisements)
-        return has_new_pools or has_new_namespaces
+        return has_new_pools
 
     def _allocate(self, changes: _Changes, now: float) -> Steps[AllocationPlan]:
         """Plan the addresses of the changed Services, and of the Services whose address trial has ended."""

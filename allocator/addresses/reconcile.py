@@ -146,7 +146,7 @@ class Allocator:
             self._to_recheck.update(self._pending.services)
 
     def set_namespaces(self, namespaces: NamespaceLabels) -> None:
-        """Replace the labels of all namespaces.  The caller must reconcile all Services next."""
+        """Replace the labels of all namespaces.  The caller must reconcile the affected Services next."""
         self._namespaces = namespaces
         self._pending.clear_cache()
 

@@ -40,7 +40,6 @@ class ConfigReader:
         self._valid_advertisements = LastValid(read_l2_advertisements)
         self._pools_seen: tuple[object, ...] | None = None
         self._advertisements_seen: list[L2AdvertisementObject] = []
-        self._namespaces_seen: dict[str, Namespace] | None = None
 
     def read_pools(self, mirror: Mirror[PoolObject], now: float) -> Steps[bool]:
         """Use the newest pools, as far as they are valid.  Return True if all Services must be reconciled.
@@ -74,14 +73,11 @@ class ConfigReader:
             self._advertisements_seen = objects
             self.advertisements, _ = self._valid_advertisements.read(objects)
 
-    def read_namespaces(self, mirror: Mirror[Namespace]) -> bool:
-        """Return True if a namespace or its labels changed."""
-        objects = dict(mirror.objects)
-        if objects == self._namespaces_seen:
-            return False
-        self._namespaces_seen = objects
-        self._allocator.set_namespaces({name: namespace.labels for name, namespace in objects.items()})
-        return True
+    def read_namespaces(self, mirror: Mirror[Namespace]) -> set[str]:
+        """Return the namespaces that have come, gone, or changed a selected label."""
+        if changed := mirror.take_changes():
+            self._allocator.set_namespaces({name: each.labels for name, each in mirror.objects.items()})
+        return changed
 
 
 def _selected_keys(pools: Iterable[PoolObject]) -> Iterator[str]:
