@@ -14,7 +14,7 @@ from crier.kube.errors import TooLarge, unavailable
 from crier.kube.transport import Transport
 
 PAGE: Final = 500
-"""Number of objects in one page of a list."""
+"""Largest number of objects in one page of a list."""
 MAX_PAGE: Final = 4 * 1024 * 1024
 """Limit for the size of a page with several objects, in bytes. 500 usual objects have 1 or 2 MiB, but users
 can create objects of 1.5 MiB."""
@@ -76,8 +76,8 @@ class Pager:
         """The query parameters that select the objects."""
         self._transport = transport
         self._timeout = timeout
-        # `_count` is the present page size, between 1 and `_limit`.
-        self._limit = self._count = limit
+        # `_count` is the present page size.  It starts low: 500 Nodes or EndpointSlices are often too large.
+        self._limit, self._count = limit, min(limit, PAGE // 4)
 
     def fetch_version(self) -> str:
         """Fetch the API's present resourceVersion. Blocks the thread. Raises ApiError."""

@@ -16,6 +16,7 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -130,6 +131,17 @@ async def test_a_list_of_large_objects_has_small_pages(monkeypatch: pytest.Monke
             assert len(mirror.objects) == 44
             nursery.cancel_scope.cancel()
         api.close()
+
+
+def test_no_page_of_ordinary_endpoint_slices_is_fetched_in_vain() -> None:
+    item = b'"%s"' % (b"x" * 30_000)  # the size of a slice with 100 pods
+
+    def request(*_, query, max_size, timeout):
+        assert len(item) * int(query["limit"]) <= max_size
+        return b'{"metadata":{},"items":[%s]}' % b",".join([item] * int(query["limit"]))
+
+    pager = pages.Pager(SimpleNamespace(request=request), "/", timeout=1)
+    assert [len(pager.fetch().items) >= 100 for _ in range(2)] == [True, True]
 
 
 @on_virtual_clock
