@@ -276,8 +276,7 @@ class ClusterState:
         vips: dict[str, list[str]] = {}
         for key, service in sorted(self.services.items()):
             # Without a speaker pod, the class is unknown, so all Services count.
-            is_served = self.serves_class_of(service) or not self.speakers
-            if service.is_load_balancer and is_served:
+            if service.is_load_balancer and (self.serves_class_of(service) or not self.speakers):
                 for ip in filter(None, service.ingress_ips):
                     vips.setdefault(ip, []).append(key)
         return vips

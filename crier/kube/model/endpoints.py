@@ -28,7 +28,7 @@ class _ConditionsWire(msgspec.Struct, frozen=True, gc=False):
     terminating: bool | None = None
 
 
-class _EndpointWire(msgspec.Struct, frozen=True, rename="camel"):
+class _EndpointWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
     addresses: tuple[str, ...] | None = None
     node_name: str | None = None
     conditions: _ConditionsWire | None = None
@@ -49,9 +49,8 @@ class _SliceWire(msgspec.Struct, frozen=True):
 _DECODER: Final = msgspec.json.Decoder(_SliceWire)
 
 
-@dataclass(frozen=True, slots=True)
-class Endpoint:
-    """One endpoint of a Service, usually a Pod."""
+class Endpoint(msgspec.Struct, frozen=True, gc=False):
+    """One endpoint of a Service, usually a Pod.  A cluster has too many for a slower dataclass."""
 
     addresses: tuple[str, ...]
     node_name: str

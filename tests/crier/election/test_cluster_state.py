@@ -92,7 +92,7 @@ PODS = {
     "one pod": ([[READY_A]], "a", "a", False),
     "a pod that starts is expected to become ready": ([[STARTING_B]], "", "b", False),
     "a pod starts beside a ready one": ([[READY_A, STARTING_B]], "a", "", True),
-    "a terminating pod does not count": ([[READY_A, replace(READY_B, terminating=True)]], "a", "a", False),
+    "a terminating pod does not count": ([[READY_A, endpoint("b", terminating=True)]], "a", "a", False),
     "two slices on two nodes": ([[READY_A], [READY_B]], "", "", True),
     "one pod in the slices of both IP versions": ([[READY_A], [READY_A]], "a", "a", False),
     "two pods on one node, in both slices": ([[READY_A, READY_A]] * 2, "a", "a", True),

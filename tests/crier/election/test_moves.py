@@ -88,9 +88,7 @@ def test_a_service_that_no_node_announces_needs_no_pod_on_the_target() -> None:
 
 def test_a_terminating_pod_draws_no_vip_even_if_it_is_published_as_ready() -> None:
     """It is with `publishNotReadyAddresses`."""
-    assert (
-        move(pods_on("")._replace(slices=[slice_of("web", replace(endpoint("b"), terminating=True))])) is None
-    )
+    assert move(pods_on("")._replace(slices=[slice_of("web", endpoint("b", terminating=True))])) is None
 
 
 def test_a_vip_on_a_deleted_node_fails_over_instead_of_moving() -> None:

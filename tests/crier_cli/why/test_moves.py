@@ -29,7 +29,7 @@ from tests.crier_cli.builders import (
 )
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
-TERMINATING = replace(endpoint("iris1", ready=False, serving=True), terminating=True)
+TERMINATING = endpoint("iris1", ready=False, serving=True, terminating=True)
 
 
 def on_iris1(*pods: Endpoint, policy: str = "Cluster") -> ClusterState:

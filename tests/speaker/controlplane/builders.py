@@ -57,10 +57,12 @@ def service(
     )
 
 
-def endpoint(on: str = "", *, ready: bool | None = True, serving: bool | None = None) -> Endpoint:
+def endpoint(
+    on: str = "", *, ready: bool | None = True, serving: bool | None = None, terminating: bool = False
+) -> Endpoint:
     """Return an endpoint with the API's defaults: ready if that is unknown, serving if it is ready."""
     is_ready = ready is not False
-    return Endpoint(("10.1.0.1",), on, is_ready, is_ready if serving is None else serving)
+    return Endpoint(("10.1.0.1",), on, is_ready, is_ready if serving is None else serving, terminating)
 
 
 def slice_of(name: str = "web", *endpoints: Endpoint, number: int = 1) -> EndpointSlice:

@@ -35,7 +35,7 @@ from tests.speaker.controlplane.builders import (
 
 NORMAL = Path()
 DEPREFERENCED = Path((GRACEFUL_SHUTDOWN,), local_pref=0, prepend=1)
-TERMINATING = replace(endpoint("a", ready=False, serving=True), terminating=True)
+TERMINATING = endpoint("a", ready=False, serving=True, terminating=True)
 A, B = endpoint("a"), endpoint("b")  # ready pods on these nodes
 
 

@@ -38,7 +38,7 @@ from tests.speaker.controlplane.builders import (
 
 NAMES = ("web", "shop")
 HERE, THERE = endpoint("a"), endpoint("b")
-TERMINATING = replace(endpoint("a", ready=False, serving=True), terminating=True)
+TERMINATING = endpoint("a", ready=False, serving=True, terminating=True)
 NODE_B = Substitutes.read([node("b")], BgpObjects((peer(),), (ad(),)), ServiceOptions())
 ADDRESSES = [(), (WEB4,), (WEB4,), ("10.20.30.2",), ("10.20.30.200", WEB6)]
 GLOBAL_INPUTS = {

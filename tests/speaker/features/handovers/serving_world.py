@@ -260,5 +260,9 @@ class ServingWorld(World):
 
 
 def _make_endpoint(pod: Pod):
-    made = endpoint(pod.node, ready=pod.state == "ready", serving=pod.state != "unready")
-    return replace(made, terminating=pod.state == "terminating")
+    return endpoint(
+        pod.node,
+        ready=pod.state == "ready",
+        serving=pod.state != "unready",
+        terminating=pod.state == "terminating",
+    )

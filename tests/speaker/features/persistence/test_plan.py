@@ -124,7 +124,7 @@ def test_nodes_that_may_not_announce_the_address_do_not_serve():
 
 
 def terminating(name):
-    return replace(endpoint(name, ready=False, serving=True), terminating=True)
+    return endpoint(name, ready=False, serving=True, terminating=True)
 
 
 @pytest.mark.parametrize(
