@@ -7,7 +7,7 @@ list of VIPs that the control plane has sent.
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
@@ -30,6 +30,7 @@ from speaker.ipc.messages import (
     VipStatuses,
 )
 from speaker.ipc.sorted_vips import find_entries, replace_entries
+from speaker.ipc.verdicts import Outcome
 
 
 @dataclass(slots=True)
@@ -158,6 +159,12 @@ class DataPlaneState:
     @property
     def vip_statuses(self) -> tuple[VipStatus, ...]:
         return self.vips.vips if self.vips is not None else ()
+
+    def list_failed_nodes(self, addresses: Iterable[str]) -> set[str]:
+        """Return the nodes on which one of these VIPs fails the serving tests, or did so lately."""
+        statuses = (each for address in addresses for each in find_entries(self.vip_statuses, address))
+        verdicts = (verdict for status in statuses for verdict in status.verdicts)
+        return {each.node for each in verdicts if each.outcome in (Outcome.FAILS, Outcome.RECOVERED)}
 
     def should_report_vip(self, vip: Vip) -> bool:
         """Return True if this speaker should report a problem with a VIP.

@@ -65,18 +65,21 @@ class ClientWatch:
 
     def handle_plan(self, plan: L2Plan, changes: Iterable[ServiceChange]) -> None:
         self._plan, node = plan, self._context.settings.node_name
-        availability = self._context.dataplane.availability
         for change in changes:
             # `move` is None if the Service's node has stayed the same, or if a user has chosen it.
             move, after = read_move_by_controller(change), change.after
             former = self._recent_owners.note_move(change.key, move, trio.current_time()) if move else ()
-            # After a failover, the controller records the new node too.  But the old one is unreachable and
-            # cannot take the VIP back, so that move gets no probation.
-            if move and move.new_node == node and availability.is_reachable(move.old_node):
+            if move and after and move.new_node == node and not self._was_failover(after, move.old_node):
                 self._probations[change.key] = Probation(former, trio.current_time() + PROBATION_TIME)
             elif after is None or after.placed_on != node:  # the controller has chosen another node
                 self._probations.pop(change.key, None)
         self.wake()
+
+    def _was_failover(self, planned: PlannedService, old_node: str) -> bool:
+        """Return whether the controller only records a move off a node that is dead, or did not serve."""
+        dataplane = self._context.dataplane
+        has_failed_tests = old_node in dataplane.list_failed_nodes(planned.addresses)
+        return has_failed_tests or not dataplane.availability.is_reachable(old_node)
 
     def wake(self) -> None:
         self._is_outdated = True

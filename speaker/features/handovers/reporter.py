@@ -66,7 +66,9 @@ class HandoverReporter:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._handovers = SafeHandovers(
-            context.settings.node_name, optional_moves=context.settings.optional_moves
+            context.settings.node_name,
+            optional_moves=context.settings.optional_moves,
+            list_failed_nodes=context.dataplane.list_failed_nodes,
         )
         self._idle_vips = IdleVips()
         self._idle_times: Mapping[Handover, str] = {}

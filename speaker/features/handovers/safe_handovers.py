@@ -18,7 +18,7 @@ that share an address form a *group*, and move together.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
@@ -147,8 +147,14 @@ def _find_preferred_nodes(plan: L2Plan, planned: PlannedService, without: set[st
 class SafeHandovers:
     """Tracks the Services that should leave this node, and the tests of their targets."""
 
-    def __init__(self, node: str, *, optional_moves: bool = True) -> None:
-        self._optional_moves = optional_moves
+    def __init__(
+        self,
+        node: str,
+        *,
+        optional_moves: bool = True,
+        list_failed_nodes: Callable[[Iterable[str]], Container[str]] = lambda _: (),
+    ) -> None:
+        self._optional_moves, self._list_failed_nodes = optional_moves, list_failed_nodes
         self.plan = L2Plan()
         self.services_to_move: set[str] = set()
         """The Services that should leave this node, now or when its speaker stops."""
@@ -272,8 +278,10 @@ class SafeHandovers:
         self, group: _WaitingGroup, nodes: Iterable[str], availability: Availability
     ) -> Iterator[Handover]:
         """Yield the handovers to those of the nodes that could take a group now."""
+        failed = self._list_failed_nodes(group.addresses)
         for node in nodes:
-            if node in availability.flapping and not group.move.reason.is_urgent:
+            is_held_down = node in availability.flapping or node in failed or self._node in failed
+            if is_held_down and not group.move.reason.is_urgent:
                 continue
             if all(can_take_over(self.plan, each, node, availability) for each in group.announced):
                 yield Handover(group.services, group.addresses, node)

@@ -33,7 +33,7 @@ HICCUP_MARGIN: Final = 0.5
 """Seconds by which a trial must outlast `--hiccup-time`."""
 LEAD_HEAD_START: Final = 4.0
 RETEST_ROUNDS: Final = 10
-"""Number of rounds between two sweeps of a node, and between two renewals of a verdict."""
+"""Number of rounds between two renewals of a verdict."""
 VERDICT_LIFETIME: Final = 60
 MAX_SKIPPED: Final = 16
 """Number of a node's VIPs among which a round looks for one that it can sample."""
@@ -80,14 +80,14 @@ class Tester:
         suspects = set(cases.availability.away), set(cases.availability.crashed), cases.failing_nodes
         for present, earlier in zip(suspects, self._suspects, strict=True):
             for node in present - earlier:
-                self._swept_in_round.pop(node, None)
-                self._sweep(cases, node)
+                self._sweep(cases, node, min_rounds=0)
         self._suspects = suspects
         for node in cases.availability.crashed:  # it keeps its VIPs only while verdicts say that it serves
-            self._sweep(cases, node)
+            self._sweep(cases, node, min_rounds=RETEST_ROUNDS)
 
-    def _sweep(self, cases: Cases, node: str) -> None:
-        if self._round >= self._swept_in_round.get(node, -inf) + RETEST_ROUNDS:
+    def _sweep(self, cases: Cases, node: str, min_rounds: int) -> None:
+        """Queue all VIPs of a node for a test, if its last sweep was at least so many rounds ago."""
+        if self._round >= self._swept_in_round.get(node, -inf) + min_rounds:
             self._swept_in_round[node] = self._round
             self._to_sweep |= {(node, address): None for address in cases.addresses_by_node.get(node, ())}
 
@@ -157,7 +157,7 @@ class Tester:
         if not (is_worse and needs_proof) or trial.rounds > MAX_ROUNDS:
             return self._end_trial(case, results, now, is_worse=is_worse)
         if find_better_node(case, trial.totals, LIKELY_GAP):
-            self._sweep(cases, case.node)
+            self._sweep(cases, case.node, min_rounds=MIN_ROUNDS)
         duration = self._min_duration + (0 if case.is_lead else LEAD_HEAD_START)
         has_lasted = trial.rounds >= MIN_ROUNDS and now >= trial.started_at + duration
         if not has_lasted or not (successor := find_better_node(case, trial.totals, CERTAIN_GAP)):

@@ -82,7 +82,10 @@ class Speaker:
         """The conntrack entries.  They vanish with their pod."""
         self.sampled: list[_SampledSyn] | None = None
         self.dataplane = SimpleNamespace(
-            availability=Availability(frozenset(NODES)), member_statuses=(), vip_statuses=()
+            availability=Availability(frozenset(NODES)),
+            member_statuses=(),
+            vip_statuses=(),
+            list_failed_nodes=lambda _: (),
         )
         self.l2_statuses = SimpleNamespace(objects={}, synced=True)
         self.nodes = SimpleNamespace(objects={})

@@ -227,3 +227,27 @@ def test_with_source_ranges_the_former_owner_decides_whether_the_pods_are_to_bla
         return [owner for owner, _ in groupby(owners)]
 
     assert virtual.run(play, seed=0) == ["node-1", "node-2", *["node-1"] * (not is_pod_broken)]
+
+
+@pytest.mark.parametrize(("failed", "owner"), [((), "node-1"), (("node-1",), "node-2")])
+def test_a_move_off_a_node_that_has_failed_the_serving_tests_is_not_undone(failed, owner, monkeypatch):
+    async def find_last_owner() -> str:
+        with monkeypatch.context() as patch:
+            replace_kernel(patch)
+            return await play()
+
+    async def play() -> str:
+        world = ServingWorld({"web": (80,)}, {"node-2": Fault(pods_on=NODES)}, local=False)
+        world.put(replace(world.services["default/web"], has_source_ranges=True))  # so it moves untested
+        world.pods["web"].append(Pod("node-2"))
+        async with trio.open_nursery() as nursery:
+            await world.start_speakers(nursery, optional_moves=True)
+            world.speakers["node-2"].dataplane.list_failed_nodes = lambda _: failed
+            for tick in range(int(UNDO_TIME / TICK)):
+                world.cordoned = set(NODES) - {"node-2"} if tick > 4 else set()
+                world.tick()
+                await trio.sleep(TICK)
+            nursery.cancel_scope.cancel()
+        return world.owner
+
+    assert virtual.run(find_last_owner, seed=0) == owner

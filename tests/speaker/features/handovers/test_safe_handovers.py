@@ -50,10 +50,10 @@ class NodeA:
     """The speaker of node a, on which the controller has placed all Services."""
 
     def __init__(self) -> None:
-        self.handovers, self.now = SafeHandovers("a"), 1000.0
+        self.handovers, self.now = SafeHandovers("a", list_failed_nodes=lambda _: self.failed), 1000.0
         self.view = ClusterView({}, {}, {name: node(name) for name in "abcd"}, CONFIGURATION)
         self.reachable, self.persistent_peers = "abcd", "bcd"
-        self.flapping = ""
+        self.flapping = self.failed = ""
 
     def change(self, **fields) -> None:
         self.view = replace(self.view, **fields)
@@ -114,11 +114,24 @@ def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
         lambda a: a.put_service(ready="b", is_pinned_by_user=True),
         lambda a: setattr(a, "reachable", "ac"),
         lambda a: setattr(a, "flapping", "b"),
+        lambda a: setattr(a, "failed", "b"),
+        lambda a: setattr(a, "failed", "a"),
         lambda a: a.change(nodes={**a.view.nodes, "b": node("b", drain="*")}),
         lambda a: a.change(metallb_election=True),  # MetalLB's hash chooses the owner, so nothing can move
         lambda a: a.change(services={}),
     ],
-    ids=["pod here", "replicas", "pinned", "dead", "flapping", "drained", "MetalLB", "deleted"],
+    ids=[
+        "pod here",
+        "replicas",
+        "pinned",
+        "dead",
+        "flapping",
+        "was ill",
+        "stays",
+        "drained",
+        "MetalLB",
+        "deleted",
+    ],
 )
 def test_no_handover_is_offered_that_must_not_or_would_not_happen(a: NodeA, obstacle) -> None:
     a.put_service(ready="b")

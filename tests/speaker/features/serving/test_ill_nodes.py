@@ -61,6 +61,7 @@ def test_a_preferred_node_gets_its_vip_back_only_after_its_repair():
     world.node_loss.clear()
     world.run(12.0)
     assert (world.count_moves(), world.failing_nodes) == (1, set())
+    assert world.planes["n1"].dataplane.list_failed_nodes(["192.0.2.1"]) == {"n0"}
     world.run(SETTLE_TIME)
     assert world.path()[2:] == ["n0"]
 
