@@ -18,7 +18,7 @@ from allocator.addresses import reconcile
 from allocator.controller import Controller
 from allocator.leader.election import RENEW_DEADLINE
 from allocator.status import document
-from crier.kube.resources import IP_ADDRESS_POOLS, NAMESPACES, SERVICES
+from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
 from tests.allocator.terms import open_terms
 from tests.tools.virtual import on_virtual_clock, with_seeds
@@ -69,8 +69,9 @@ async def test_a_pass_that_outlasts_the_lease_does_not_lose_it(slow_cpu, monkeyp
 
 async def start_long_pass(cluster: Cluster, controller: Controller) -> None:
     """Let the controller reconcile all Services, and return while its table is incomplete."""
-    # A change of the namespaces makes the controller rebuild its table.
-    await cluster.api.create(NAMESPACES, {"metadata": {"name": "new"}})
+    # A change of the pools makes the controller rebuild its table.
+    change = {"spec": {"serviceAllocation": {"namespaces": ["default"]}}}
+    await cluster.api.patch(IP_ADDRESS_POOLS, "one", change, namespace=SYSTEM)
     while len(controller.allocator.table.assignments) == len(NAMES):  # noqa: ASYNC110 - nothing signals it
         await trio.sleep(0.01)
 

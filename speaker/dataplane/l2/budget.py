@@ -58,7 +58,7 @@ class FrameBudget:
         """Return the time from which a frame of this kind may leave.  It can be in the past."""
         limits = [(self._expiries[kind], self._share), (self._expiries[None], self._share + RESERVE)]
         if kind is FrameKind.NEW_VIP:  # a burst's finished VIPs count, or its last ones would get slower
-            for_burst = 2 * (self._vips - self._vips_before_burst - FEW_VIPS)
+            for_burst = 2 * (self._vips - self._vips_before_burst - FEW_VIPS) - 1  # rounds overshoot by 1
             limits = [(self._expiries[None], max(MIN_NEW_VIP_LIMIT, self._share + 2 * RESERVE, for_burst))]
         return max(times[-limit] if len(times) >= limit else -float("inf") for times, limit in limits)
 
