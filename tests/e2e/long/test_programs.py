@@ -27,6 +27,7 @@ SMALLEST = {
     "hiccups": "--rows queue-50",
     "memberlist_peers": "--trials 1 --members 4 --seconds 1",
     "migration": "--runs 1",
+    "ordinary_days": "--together 2 --vips 5 --others 5 --seconds 1",
     "returning_node": "--vips 3 --connections 10 --runs 1",
     "routed_power_off": "--runs 1",
     "routed_failover": "--runs 1 --scenarios power-off",
