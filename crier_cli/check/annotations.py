@@ -47,6 +47,7 @@ _VALUE_TESTS: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
         "a router, such as 192.0.2.1/24",
     ),
     names.SHARE_ACROSS_NAMESPACES: (str.strip, '"false"'),  # any other bad value makes the pool invalid
+    names.ALERT_UNANNOUNCED: (lambda text: text.strip().lower() in ("true", "false"), '"false"'),
     names.GOSSIP_FAILOVER_ANNOTATION: (lambda text: parse_switch(text) is not None, '"true"'),
     # The second result of `parse_drain` is an error text.
     names.DRAIN_ANNOTATION: (lambda text: text.strip() and not parse_drain(text)[1], '"*", or IP addresses'),

@@ -9,8 +9,7 @@ from crier.kube.model.move_history import MOVES_ANNOTATION
 from lab.illnesses import Illness, cause, repair
 from speaker.ipc.verdicts import FAILS_TESTS
 from tests.e2e.plain_cluster import open_cluster
-from tests.e2e.test_moves import open_web
-from tests.e2e.web import Web
+from tests.e2e.web import Web, open_web
 from tests.tools.waiting import until
 
 pytestmark = pytest.mark.system

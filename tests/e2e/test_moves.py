@@ -11,8 +11,7 @@ from __future__ import annotations
 
 import json
 import signal
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import closing
 
 import pytest
 import trio
@@ -26,24 +25,10 @@ from crier.kube.model.states import (
 )
 from speaker.features.handovers.former_owner import POLL_INTERVAL
 from speaker.features.handovers.reporter import REVIEW_INTERVAL
-from tests.e2e.plain_cluster import open_cluster
-from tests.e2e.web import WEB, Web, find_server
+from tests.e2e.web import WEB, find_server, open_web
 from tests.tools.waiting import until
 
 pytestmark = pytest.mark.system
-
-
-@asynccontextmanager
-async def open_web(*, has_persistence: bool = True) -> AsyncIterator[Web]:
-    async with open_cluster(nodes=3, has_persistence=has_persistence) as cluster:
-        cluster.lan.limit_frames()  # so that a forwarding loop cannot overload this machine
-        web = Web(cluster, (await cluster.addresses())["web"][0])
-        await until(lambda: web.find_owner() == web.read_annotation(NODE_ANNOTATION) and web.try_request())
-        web.first = web.read_annotation(NODE_ANNOTATION)
-        # In the order of the election, so that a failover would choose `second`.
-        document = await until(lambda: cluster.status(web.first))
-        web.second, web.third = (name for name in document["vips"][0]["candidates"] if name != web.first)
-        yield web
 
 
 async def test_a_vip_follows_its_pod_leaves_a_cordoned_node_and_a_terminating_pod_and_resets_nothing() -> (

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import json
 import socket
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
 from http.client import HTTPConnection
 
+from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.net.packets import SYN, Segment
 from lab.cluster import Cluster
 from lab.host import netns
 from lab.node.kubelet import slice_manifest, slice_name
 from lab.rest import Object
 from lab.services import NAMESPACE
-from tests.e2e.plain_cluster import STATUSES
-from tests.tools.waiting import PATIENCE
+from tests.e2e.plain_cluster import STATUSES, open_cluster
+from tests.tools.waiting import PATIENCE, until
 
 SLICES = f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"
 WEB = f"/api/v1/namespaces/{NAMESPACE}/services/web"
@@ -85,3 +87,16 @@ class Web:
 def find_server(connection: HTTPConnection) -> str:
     connection.request("GET", "/")
     return json.loads(connection.getresponse().read())["node"]
+
+
+@asynccontextmanager
+async def open_web(*, has_persistence: bool = True) -> AsyncIterator[Web]:
+    async with open_cluster(nodes=3, has_persistence=has_persistence) as cluster:
+        cluster.lan.limit_frames()  # so that a forwarding loop cannot overload this machine
+        web = Web(cluster, (await cluster.addresses())["web"][0])
+        await until(lambda: web.find_owner() == web.read_annotation(NODE_ANNOTATION) and web.try_request())
+        web.first = web.read_annotation(NODE_ANNOTATION)
+        # In the order of the election, so that a failover would choose `second`.
+        document = await until(lambda: cluster.status(web.first))
+        web.second, web.third = (name for name in document["vips"][0]["candidates"] if name != web.first)
+        yield web

@@ -27,8 +27,7 @@ from speaker.controlplane.bgp.frr import k8sdocument
 from tests.docs.blocks import import_hack
 from tests.manifests import helm, prometheus_kinds
 from tests.manifests.render import COMPONENTS, Document, find, kustomize
-from tests.speaker.controlplane.bgp.frr.rig import peer
-from tests.speaker.controlplane.bgp.frr.test_k8s import EVERY_FIELD
+from tests.speaker.controlplane.bgp.frr.rig import EVERY_FIELD, peer
 
 CHECKOUT = MANIFESTS.parent
 pytestmark = pytest.mark.usefixtures("helm_program")

@@ -144,6 +144,21 @@ def test_a_majority_wins_its_clients_back_from_a_node_that_hears_no_peer():
     assert max(lan.outage.values()) < 4.0
 
 
+def test_a_majority_answers_each_announcement_of_a_lost_speaker():
+    lan = Incidents()
+    lan.stop_receiving("n2")
+    lan.run(12.0)
+    for _ in range(5):
+        for speaker in lan.speakers.values():  # so that no repetition wins the client back by chance
+            for vip in VIPS:
+                speaker.announcements.stop(vip)
+        lan.run(1.5)
+        lan.arp_cache[PLAIN] = "n2"
+        lan._frame("n0", PLAIN, "n2")
+        lan.run(0.5)
+        assert lan.arp_cache[PLAIN] == "n0"
+
+
 def test_frames_in_the_name_of_a_dead_node_cause_no_flood():
     lan = Incidents()
     lan.power_off("n2")

@@ -25,6 +25,7 @@ SMALLEST = {
     "frames": "--nodes 3 --seconds 1",
     "frr": "--prefixes 100 --runs 1",
     "hiccups": "--rows queue-50",
+    "illnesses": "--rows reboot",
     "memberlist_peers": "--trials 1 --members 4 --seconds 1",
     "migration": "--runs 1",
     "ordinary_days": "--together 2 --vips 5 --others 5 --seconds 1",

@@ -84,3 +84,32 @@ def apply(
 
 def session(backend: FrrBackend, name: str = "tor") -> SessionView:
     return next(view for view in backend.sessions() if view.peer == name)
+
+
+EVERY_FIELD = """
+nodeSelector: {matchLabels: {kubernetes.io/hostname: node-2}}
+bgp:
+  routers:
+  - asn: 65001
+    id: 1.2.3.4
+    prefixes: &all ["2001:db8::9/128", 203.0.113.10/32, 203.0.113.9/32]
+    neighbors:
+    - {asn: 65000, address: 10.9.0.1, port: 1179, sourceaddress: 10.9.0.22, password: geheim,
+       holdTime: 9s, keepaliveTime: 3s, connectTime: 1s, bfdProfile: fast, ebgpMultiHop: true,
+       enableGracefulRestart: true, dualStackAddressFamily: true,
+       toAdvertise: {
+         allowed: {prefixes: *all},
+         withCommunity: [{community: "65001:7", prefixes: [203.0.113.10/32]},
+                         {community: "large:65001:1:2", prefixes: [203.0.113.10/32]}],
+         withLocalPref: [{localPref: 250, prefixes: [203.0.113.10/32]}],
+         withAsPathPrepend: [{asPathPrepend: 2, prefixes: [203.0.113.10/32]}]}}
+  - asn: 65002
+    vrf: red
+    prefixes: []
+    neighbors:
+    - {dynamicASN: external, interface: eth0, port: 179, holdTime: 90s, keepaliveTime: 30s, connectTime: 1s,
+       toAdvertise: {allowed: {prefixes: []}}}
+  bfdProfiles:
+  - {name: fast, receiveInterval: 100, transmitInterval: 300, detectMultiplier: 3, echoInterval: 50,
+     echoMode: false, passiveMode: false, minimumTtl: 254}
+"""

@@ -37,7 +37,7 @@ from speaker.controlplane.bgp.frr import k8sdocument as document
 from speaker.controlplane.bgp.frr.k8s import WRITE_INTERVAL, FrrK8sBackend
 from speaker.controlplane.bgp.frr.k8sdocument import BGP_SESSION_STATES, FRR_CONFIGURATIONS, FRR_NODE_STATES
 from tests.speaker.controlplane import lab
-from tests.speaker.controlplane.bgp.frr.rig import NODE, paths, peer
+from tests.speaker.controlplane.bgp.frr.rig import EVERY_FIELD, NODE, paths, peer
 from tests.tools.fuzzing import fuzz_json
 from tests.tools.shared_api import at_rest
 from tests.tools.virtual.api import open_embedded
@@ -48,35 +48,6 @@ NAME = "metallb-node-2"
 CRDS = Resource(
     "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", namespaced=False
 )
-
-
-EVERY_FIELD = """
-nodeSelector: {matchLabels: {kubernetes.io/hostname: node-2}}
-bgp:
-  routers:
-  - asn: 65001
-    id: 1.2.3.4
-    prefixes: &all ["2001:db8::9/128", 203.0.113.10/32, 203.0.113.9/32]
-    neighbors:
-    - {asn: 65000, address: 10.9.0.1, port: 1179, sourceaddress: 10.9.0.22, password: geheim,
-       holdTime: 9s, keepaliveTime: 3s, connectTime: 1s, bfdProfile: fast, ebgpMultiHop: true,
-       enableGracefulRestart: true, dualStackAddressFamily: true,
-       toAdvertise: {
-         allowed: {prefixes: *all},
-         withCommunity: [{community: "65001:7", prefixes: [203.0.113.10/32]},
-                         {community: "large:65001:1:2", prefixes: [203.0.113.10/32]}],
-         withLocalPref: [{localPref: 250, prefixes: [203.0.113.10/32]}],
-         withAsPathPrepend: [{asPathPrepend: 2, prefixes: [203.0.113.10/32]}]}}
-  - asn: 65002
-    vrf: red
-    prefixes: []
-    neighbors:
-    - {dynamicASN: external, interface: eth0, port: 179, holdTime: 90s, keepaliveTime: 30s, connectTime: 1s,
-       toAdvertise: {allowed: {prefixes: []}}}
-  bfdProfiles:
-  - {name: fast, receiveInterval: 100, transmitInterval: 300, detectMultiplier: 3, echoInterval: 50,
-     echoMode: false, passiveMode: false, minimumTtl: 254}
-"""
 
 
 def test_every_field_of_peers_and_routes_reaches_the_object() -> None:
