@@ -156,7 +156,9 @@ def _is_former_node(flow: Flow, node: str, at: float, history: History, health: 
     has_tried = any(
         not health.is_healthy(one, each.at, each.at + FORWARDING_TIME) for each in received for one in needed
     )
-    return node not in flow.find_servers(at) and (has_replied or has_tried)
+    # Its replies to datagrams that a paused node has released do not show that it has the flow back.
+    last_repliers = [reply.sender for reply in flow.list_replies(at)[-1:]]
+    return node not in last_repliers and (has_replied or has_tried)
 
 
 def _has_lost_path(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
