@@ -18,7 +18,7 @@ from crier.inspect.move_tests import is_testable
 from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import Vip
+from speaker.ipc.messages import MemberStatus, Vip
 from speaker.ipc.sorted_vips import find_entries
 from speaker.ipc.verdicts import NodeVerdict, Outcome
 
@@ -78,11 +78,7 @@ class Cases:
             (each.node, each.address): each for each in verdicts if each.outcome is Outcome.FAILS
         }
         self.failing_nodes = {node for node, _ in self.failures}
-        running = [each for each in dataplane.member_statuses if each.reachable and each.name in nodes]
-        names = sorted(each.name for each in running) if all(each.obeys_verdicts for each in running) else []
-        # The nodes that may own a group's VIPs are on their LAN.  If they are too few, any speaker may try.
-        on_lans = (frozenset().union(*group.tiers) for group in plan.grouped.groups)
-        self._rings = [sorted(lan.intersection(names)) if len(lan) > TESTERS else names for lan in on_lans]
+        self._rings = _list_rings(plan, [each for each in dataplane.member_statuses if each.name in nodes])
         self.addresses_by_node: dict[str, list[str]] = {}
         """The VIPs that this speaker tests on each node: the node's own, and those that have failed there."""
         self.testers: dict[str, set[str]] = defaultdict(set)
@@ -112,26 +108,33 @@ class Cases:
         """Return the case of a VIP on a node; None if it is another speaker's, or no test can decide it."""
         services = list_sharers(self._plan, address)
         testers = self._list_testers(node, services[0].vips[0].group) if services else []
-        if self._me not in testers or not (ports := _list_ports(services)):
+        if self._me not in testers or not _list_ports(services):
             return None
-        vip, is_owner = next(self._plan.find_vips(address), None), self._owners.get(address) == node
-        if vip is None or not vip.tiers or not (is_owner or node in vip.candidates):
+        vip = next(self._plan.find_vips(address), None)
+        if vip is None or not vip.tiers:  # without tiers, MetalLB's election applies
             return None
+        case = self._build_case(node, vip, services, testers)
+        is_decided_by_other = case.failure is not None and case.failure.author in {*testers} - {self._me}
+        may_have_vip = case.is_owner or node in vip.candidates
+        return case if case.alternatives and may_have_vip and not is_decided_by_other else None
+
+    def _build_case(self, node: str, vip: Vip, services: list[PlannedService], testers: list[str]) -> Case:
         addresses = tuple(sorted({each for planned in services for each in planned.addresses}))
-        failure = self.failures.get((node, addresses[0]))
-        if failure and failure.author != self._me and failure.author in testers:
-            return None
         ranked = self._rank_alternatives(vip, services, node)
         # A test through the own kernel takes another path, so it counts only as a last resort.
-        must_test_itself = len(testers) == 1 and node in self.availability.crashed
-        alternatives = tuple(name for name in ranked if name != self._me or must_test_itself)[
-            :MAX_ALTERNATIVES
-        ]
-        if not alternatives:
-            return None
-        lead = next((name for name in testers if name != ranked[0]), self._me)
-        has_same_pods = not must_test_itself and self._use_same_pods(services, (node, *alternatives))
-        return Case(node, addresses, ports, alternatives, has_same_pods, is_owner, lead == self._me, failure)
+        tests_itself = len(testers) == 1 and node in self.availability.crashed
+        alternatives = tuple(name for name in ranked if name != self._me or tests_itself)[:MAX_ALTERNATIVES]
+        lead = next((name for name in testers if name not in ranked[:1]), self._me)
+        return Case(
+            node,
+            addresses,
+            _list_ports(services),
+            alternatives,
+            has_same_pods=not tests_itself and self._use_same_pods(services, (node, *alternatives)),
+            is_owner=self._owners.get(vip.address) == node,
+            is_lead=lead == self._me,
+            failure=self.failures.get((node, addresses[0])),
+        )
 
     def _rank_alternatives(self, vip: Vip, services: list[PlannedService], node: str) -> list[str]:
         """Return the first few other nodes that could take all these Services, best first."""
@@ -150,6 +153,15 @@ class Cases:
         zones = {self._nodes[name].labels.get(_ZONE_LABEL) for name in nodes if name in self._nodes}
         is_local = any(each.service.has_local_policy or each.service.prefers_same_node for each in services)
         return not is_local and len(zones) == 1  # topology-aware routing keeps traffic in its zone
+
+
+def _list_rings(plan: L2Plan, speakers: Iterable[MemberStatus]) -> list[list[str]]:
+    """Return for each group of VIPs the speakers that test them; none while an older speaker runs."""
+    running = [each for each in speakers if each.reachable]
+    names = sorted(each.name for each in running) if all(each.obeys_verdicts for each in running) else []
+    # The nodes that may own a group's VIPs are on their LAN.  If they are too few, any speaker may try.
+    on_lans = (frozenset().union(*group.tiers) for group in plan.grouped.groups)
+    return [sorted(lan.intersection(names)) if len(lan) > TESTERS else names for lan in on_lans]
 
 
 def _list_ports(services: Iterable[PlannedService]) -> tuple[Port, ...]:
