@@ -38,6 +38,8 @@ _MIN_TTL_OPTIONS: Final = {
 """IP_MINTTL and IPV6_MINHOPCOUNT."""
 _PORTS: Final = range(20000, 60000)
 """The range for the source port of the first SYN."""
+_EPHEMERAL_PORTS: Final = range(32768, 61000)
+"""Linux's default.  It would bind only odd ports, which a bond's hash may send over only one of two links."""
 _BURST, _BURST_INTERVAL = 16, 0.01
 """After so many SYNs, their replies are read for so many seconds.  The socket buffers only about 250."""
 _MAX_UNREAD: Final = 256
@@ -190,7 +192,10 @@ def reserve_silent_ports(address: str, count: int) -> Iterator[list[int]]:
         sockets = [stack.enter_context(socket.socket(family)) for _ in range(count)]
         for sock in sockets:
             sock.setsockopt(*_MIN_TTL_OPTIONS[family], 255)
-            sock.bind((address, 0))
+            try:
+                sock.bind((address, random.choice(_EPHEMERAL_PORTS)))
+            except OSError:  # the port is in use
+                sock.bind((address, 0))
             sock.listen(0)
         yield [sock.getsockname()[1] for sock in sockets]
 

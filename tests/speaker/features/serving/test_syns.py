@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from crier.inspect.move_tests import Tally
-from crier.net.lan_client import USUAL_TTL
+from crier.net.lan_client import USUAL_TTL, reserve_silent_ports
 from crier.net.packets import ip_to_bytes
 from lab.host import netns
 from speaker.features.serving import syns
@@ -68,6 +68,11 @@ def test_syns_reach_no_application_and_cause_no_arp_request(hosts):
     neighbors = tester.ip("neighbour", "show", "nud", "all")
     assert not [vip for vip in VIPS if vip in neighbors]
     wait_until(lambda: send(tester, node, 80) == [Tally(5, 5)] * 2)
+
+
+def test_source_ports_are_even_and_odd():
+    with reserve_silent_ports("127.0.0.1", 64) as ports:
+        assert {port % 2 for port in ports} == {0, 1}
 
 
 @pytest.mark.parametrize(("dropped", "results"), [("tcp dport 80", [Tally(5, 5)] * 2), ("", [])])
