@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import errno
 import random
+import re
 import socket
 import struct
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import trio
@@ -38,8 +40,8 @@ _MIN_TTL_OPTIONS: Final = {
 """IP_MINTTL and IPV6_MINHOPCOUNT."""
 _PORTS: Final = range(20000, 60000)
 """The range for the source port of the first SYN."""
-_EPHEMERAL_PORTS: Final = range(32768, 61000)
-"""Linux's default.  It would bind only odd ports, which a bond's hash may send over only one of two links."""
+_SYSCTLS: Final = Path("/proc/sys/net/ipv4")
+"""Its settings for local ports apply to IPv6, too."""
 _BURST, _BURST_INTERVAL = 16, 0.01
 """After so many SYNs, their replies are read for so many seconds.  The socket buffers only about 250."""
 _MAX_UNREAD: Final = 256
@@ -190,14 +192,29 @@ def reserve_silent_ports(address: str, count: int) -> Iterator[list[int]]:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with ExitStack() as stack:
         sockets = [stack.enter_context(socket.socket(family)) for _ in range(count)]
-        for sock in sockets:
+        for sock, port in zip(sockets, _draw_ephemeral_ports(count), strict=True):
             sock.setsockopt(*_MIN_TTL_OPTIONS[family], 255)
             try:
-                sock.bind((address, random.choice(_EPHEMERAL_PORTS)))
+                sock.bind((address, port))
             except OSError:  # the port is in use
                 sock.bind((address, 0))
             sock.listen(0)
         yield [sock.getsockname()[1] for sock in sockets]
+
+
+def _draw_ephemeral_ports(count: int) -> list[int]:
+    """Return random ports that the kernel may hand out.  Some may be 0, which leaves the choice to it.
+
+    The kernel itself would bind only odd ports, which a bond's hash may send over only one of two links.
+    """
+    try:
+        lowest, highest = map(int, (_SYSCTLS / "ip_local_port_range").read_bytes().split())
+        listed = re.findall(rb"(\d+)(?:-(\d+))?", (_SYSCTLS / "ip_local_reserved_ports").read_bytes())
+    except OSError:
+        return [0] * count
+    reserved = [range(int(first), int(last or first) + 1) for first, last in listed]
+    ports = random.choices(range(lowest, highest + 1), k=count)
+    return [0 if any(port in each for each in reserved) else port for port in ports]
 
 
 def _decode_tcp(frame: bytes) -> tuple[tuple[int, int, int], int]:

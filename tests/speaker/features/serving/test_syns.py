@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from pathlib import Path
 
 import pytest
 import trio
@@ -73,6 +74,20 @@ def test_syns_reach_no_application_and_cause_no_arp_request(hosts):
 def test_source_ports_are_even_and_odd():
     with reserve_silent_ports("127.0.0.1", 64) as ports:
         assert {port % 2 for port in ports} == {0, 1}
+
+
+def test_source_ports_are_among_those_that_the_kernel_hands_out(hosts):
+    tester, _ = hosts
+
+    def reserve():
+        Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("10000 10999")
+        Path("/proc/sys/net/ipv4/ip_local_reserved_ports").write_text("80,10000-10498,10499")
+        with reserve_silent_ports(tester.ipv4, 128) as ports:
+            return ports
+
+    ports = netns.inside(tester.namespace, reserve)
+    assert set(ports) <= set(range(10500, 11000))
+    assert {port % 2 for port in ports} == {0, 1}
 
 
 @pytest.mark.parametrize(("dropped", "results"), [("tcp dport 80", [Tally(5, 5)] * 2), ("", [])])
