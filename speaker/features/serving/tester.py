@@ -47,6 +47,14 @@ class Test(NamedTuple):
     """Their number, by the node and the port."""
 
 
+class _Suspects(NamedTuple):
+    """The nodes under suspicion.  A node gets a sweep each time it joins one of these groups."""
+
+    away: frozenset[str] = frozenset()
+    crashed: frozenset[str] = frozenset()
+    failing: frozenset[str] = frozenset()
+
+
 class Tester:
     """Tests other nodes.  Call `plan_round` and then `judge_round` every `ROUND_INTERVAL`."""
 
@@ -54,7 +62,7 @@ class Tester:
         self._me, self._min_duration = me, hiccup_time + HICCUP_MARGIN
         self._round = 0
         self._sample_counts = Counter[str]()
-        self._suspects: tuple[set[str], ...] = (set(), set(), set())
+        self._suspects = _Suspects()
         self._swept_in_round: dict[str, int] = {}
         self._to_sweep: dict[tuple[str, str], None] = {}
         self._trials: dict[tuple[str, str], Trial | None] = {}
@@ -65,6 +73,7 @@ class Tester:
     def plan_round(self, cases: Cases, now: float) -> list[Test]:
         self._round += 1
         self._recent_failures.update(cases.failures, now)
+        self._forget_other_nodes(cases)
         self._sweep_suspects(cases)
         if self._round % RETEST_ROUNDS == 0:
             self._trials |= {key: None for key in cases.failures if key not in self._trials}
@@ -76,13 +85,19 @@ class Tester:
                 break
         return list(tests.values())
 
+    def _forget_other_nodes(self, cases: Cases) -> None:
+        for by_node in (self._sample_counts, self._swept_in_round):
+            for node in by_node.keys() - cases.addresses_by_node.keys():
+                del by_node[node]
+
     def _sweep_suspects(self, cases: Cases) -> None:
-        suspects = set(cases.availability.away), set(cases.availability.crashed), cases.failing_nodes
+        peers = cases.availability
+        suspects = _Suspects(frozenset(peers.away), frozenset(peers.crashed), frozenset(cases.failing_nodes))
         for present, earlier in zip(suspects, self._suspects, strict=True):
             for node in present - earlier:
                 self._sweep(cases, node, min_rounds=0)
         self._suspects = suspects
-        for node in cases.availability.crashed:  # it keeps its VIPs only while verdicts say that it serves
+        for node in suspects.crashed:  # it keeps its VIPs only while verdicts say that it serves
             self._sweep(cases, node, min_rounds=RETEST_ROUNDS)
 
     def _sweep(self, cases: Cases, node: str, min_rounds: int) -> None:
@@ -93,20 +108,27 @@ class Tester:
 
     def _list_due_tests(self, cases: Cases, now: float) -> Iterator[Test]:
         """Yield the most urgent tests first.  Those that the caller does not take remain due."""
+        # Within seconds, a crashed node loses each VIP that has not passed a test.
+        yield from self._take_sweeps(
+            cases, [key for key in self._to_sweep if key[0] in self._suspects.crashed]
+        )
         for key in sorted(self._trials, key=cases.failures.__contains__):
             if (case := cases.find(*key)) and case.key == key:
                 nodes = case.node, *case.alternatives
                 yield Test(case, dict.fromkeys(product(nodes, case.ports), TRIAL_SYNS))
             else:
                 del self._trials[key]
-        for key in tuple(self._to_sweep):
-            del self._to_sweep[key]
-            if case := cases.find(*key):
-                yield self._plan_single_syns(case, case.ports)
+        yield from self._take_sweeps(cases, list(self._to_sweep))
         for node in cases.addresses_by_node:
             # Together, a node's testers send it one SYN in each round.
             if self._round % len(cases.testers[node]) == 0 and (test := self._take_sample(cases, node, now)):
                 yield test
+
+    def _take_sweeps(self, cases: Cases, keys: list[tuple[str, str]]) -> Iterator[Test]:
+        for key in keys:
+            del self._to_sweep[key]
+            if (case := cases.find(*key)) and case.key not in self._trials:
+                yield self._plan_single_syns(case, case.ports)
 
     def _take_sample(self, cases: Cases, node: str, now: float) -> Test | None:
         addresses = cases.addresses_by_node[node]

@@ -119,6 +119,18 @@ def test_at_rest_a_node_gets_one_syn_a_second(size, vips):
     assert world.syns == {"n0": 10}
 
 
+def test_a_tester_forgets_a_deleted_node():
+    world = World().add("web")
+    world.crash("n0")
+    world.run(3.0)
+    assert "n0" in repr(vars(world.planes["n1"].tester))
+    world.power_off("n0")
+    del world.nodes["n0"]
+    world.publish()
+    world.run(12.0)
+    assert "n0" not in repr(vars(world.planes["n1"].tester))
+
+
 def test_a_service_that_fails_everywhere_is_tested_ever_more_rarely():
     world = World().add("web")
     world.pod_loss = lambda *_: 1.0

@@ -122,6 +122,17 @@ def test_after_a_crash_of_its_speaker_a_node_keeps_what_it_serves(size, without_
     assert moves == {"web": 0, "dead": 1, "udp": 0 if without_persistence else 1}
 
 
+@pytest.mark.parametrize("head_start", [0.0, 4.0])
+def test_the_trials_of_many_failing_vips_do_not_cost_a_crashed_node_its_healthy_one(head_start):
+    broken = [f"broken-{number}" for number in range(60)]
+    world = World(size=4).add(*broken, "healthy", local=True)
+    world.pod_loss = lambda service, node: service in broken and node == "n0"
+    world.run(head_start)
+    world.crash("n0")
+    world.run(7.0)
+    assert ({*map(world.count_moves, broken)}, world.count_moves("healthy")) == ({1}, 0)
+
+
 @pytest.mark.extended
 def test_a_node_keeps_its_vip_through_a_long_crash_loop():
     world = World().add("web")
