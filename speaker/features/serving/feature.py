@@ -85,8 +85,7 @@ class ServingTests(Feature):
             nursery.start_soon(self._test_own_node, tests, results)
             results.update(await self._syns.send(tests))
         verdicts = self._tester.judge_round(self._read_cases(), tests, results, now)
-        for verdict in verdicts:
-            self._report(verdict)
+        self._report(verdicts)
         return verdicts
 
     async def _test_own_node(self, tests: Iterable[Test], results: dict[tuple[str, Port], Tally]) -> None:
@@ -97,15 +96,20 @@ class ServingTests(Feature):
                 for result in await self._context.connect_half_open(service, target, SYN_TIMEOUT, TRIAL_SYNS):
                     results[self._me, port] = Tally.of(result)
 
-    def _report(self, verdict: NodeVerdict) -> None:
-        address, node, successor = verdict.address, verdict.node, verdict.successor
-        known = self._read_cases().failures.get((node, address))
-        if verdict.outcome is Outcome.RECOVERED:
-            log.info("node_passes_tests", vip=address, node=node)
-        elif verdict.outcome is Outcome.FAILS and (known is None or known.successor != successor):
-            log.warning("node_fails_tests", vip=address, node=node, to=successor)
-            for planned in list_sharers(self._plan, address):
-                self._context.record_event(events.node_fails_tests(planned.service, node, successor))
+    def _report(self, verdicts: Iterable[NodeVerdict]) -> None:
+        """Log the news about each VIP.  A Service gets one Event for all its addresses."""
+        failures: dict[tuple[str, str], events.Event] = {}
+        for verdict in verdicts:
+            address, node, successor = verdict.address, verdict.node, verdict.successor
+            known = self._read_cases().failures.get((node, address))
+            if verdict.outcome is Outcome.RECOVERED:
+                log.info("node_passes_tests", vip=address, node=node)
+            elif verdict.outcome is Outcome.FAILS and (known is None or known.successor != successor):
+                log.warning("node_fails_tests", vip=address, node=node, to=successor)
+                for service in (each.service for each in list_sharers(self._plan, address)):
+                    failures[service.key, node] = events.node_fails_tests(service, node, successor)
+        for event in failures.values():
+            self._context.record_event(event)
 
     def _list_failing(self) -> list[tuple[str, list[str]]]:
         """Return the nodes that fail this speaker's tests, each with the VIPs."""
