@@ -41,7 +41,8 @@ def development_version(commit: str) -> str:
     """Return the version of a commit, for its time and hash."""
     moment, _, digest = commit.partition(" ")
     number = time.strftime("%Y%m%d%H%M%S", time.gmtime(int(moment)))
-    return f"{RELEASE}{number}" + (f"+g{digest[:8]}" if digest else "")
+    release = RELEASE.partition(".dev")[0]
+    return f"{release}.dev{number}" + (f"+g{digest[:8]}" if digest else "")
 
 
 def sort_key(version: str) -> tuple[tuple[int, ...], bool, str]:

@@ -28,8 +28,6 @@ from rootfs import MACHINES
 sys.path.append(str(release.CHECKOUT))  # `make image` needs no virtual environment
 from crier.kube.model.distributions import DISTRIBUTIONS, KUBEADM, Distribution, recognize_distribution
 
-LOCAL_NAME: Final = "localhost/crier"
-"""Name of an image that is loaded.  A node that lacks the image asks no public registry for it."""
 BUNDLED_CTRS: Final = tuple(each.ctr for each in DISTRIBUTIONS if each.ctr not in ("", KUBEADM.ctr))
 """The `ctr` of each distribution with a containerd of its own.  Plain `ctr` may reach Docker's there."""
 IMPORT: Final = ("--namespace", "k8s.io", "images", "import", "-")
@@ -65,7 +63,7 @@ def main(argv: list[str]) -> int:
         sys.exit(f"image: the nodes are {sorted(architectures)}; see docs/internals/building.md")
     options.directory.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="crier-image-") as scratch:
-        made = release.prepare(Path(scratch), options.directory, options.image or LOCAL_NAME)
+        made = release.prepare(Path(scratch), options.directory, options.image or release.LOCAL_IMAGE)
         archive = build(made, architectures.pop(), Path(scratch), engine)
         if options.load:
             for node in nodes:

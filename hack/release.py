@@ -19,16 +19,21 @@ import subprocess
 import sys
 import tempfile
 import textwrap
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import archives
+import release_notes
 from rootfs import MACHINES
 
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
-URL: Final = "https://git.example.org/crier"
+LOCAL_IMAGE: Final = "localhost/crier"
+"""Name of an image that is loaded.  A node that lacks the image asks no public registry for it."""
+CHARTS: Final = {"crier": "chart", "metallb": "metallb"}
+"""The name of each chart, and its folder in manifests/."""
 PERMISSION: Final = """\
 crier.yaml includes pod-failover, which takes a dead node's pods out of their Services. For that, the
 controller may list all pods and patch their status. An admission policy limits this to the condition Ready.
@@ -64,7 +69,7 @@ class Release:
     image: str
     """Name of the image without a tag."""
     url: str
-    """Address of the repository, which has releases/download/TAG/FILE."""
+    """Address of the repository, which has releases/download/TAG/FILE; "" without a release page."""
     moment: int
     """Time of the commit."""
 
@@ -83,6 +88,15 @@ class Release:
         """Name of the image with its tag."""
         return f"{self.image}:{self.tag}"
 
+    @property
+    def chart_registry(self) -> str:
+        """Where the release workflow pushes the charts: beside the image."""
+        return f"{self.image.rpartition('/')[0]}/charts"
+
+    def address_of(self, file: str) -> str:
+        """Return the URL of a file on the release page.  Without a page, return its path in `out`."""
+        return f"{self.url}/releases/download/v{self.tag}/{file}" if self.url else f"./{file}"
+
     def archive(self, arch: str) -> Path:
         """Return the path of the image's archive."""
         return self.out / f"crier-image-{arch}.tar"
@@ -97,10 +111,8 @@ class Release:
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("directory", type=Path, help="where the files go; it must be empty")
-    parser.add_argument(
-        "--image", default="registry.example.org/crier", help="where the image will be published"
-    )
-    parser.add_argument("--url", default=URL, help="address of the repository with the release page")
+    parser.add_argument("--image", default=LOCAL_IMAGE, help="where the image will be published")
+    parser.add_argument("--url", default="", help="address of the repository with the release page")
     parser.add_argument("--tag", help="check that the version fits this tag, such as v0.2.0")
     parser.add_argument("--cache", type=Path, help="keep downloads here for the next time")
     options = parser.parse_args()
@@ -115,7 +127,7 @@ def main() -> int:
     return 0
 
 
-def prepare(scratch: Path, out: Path, image: str, url: str = URL) -> Release:
+def prepare(scratch: Path, out: Path, image: str, url: str = "") -> Release:
     """Copy the current commit into `scratch`, with the names of a release."""
     source = scratch / "source"
     export(source)
@@ -128,6 +140,7 @@ def prepare(scratch: Path, out: Path, image: str, url: str = URL) -> Release:
 
 
 def build(release: Release, cache: Path, scratch: Path) -> None:
+    describe_release(release)
     manifests(release)
     wheels(release)
     plugins = {arch: plugin(release, arch, cache, scratch / arch) for arch in MACHINES}
@@ -161,9 +174,8 @@ def restore_symlinks(directory: Path) -> None:
 
 
 def name_release(release: Release) -> None:
-    """Write the version, the image and the address of the repository into the files that name them."""
+    """Write the version and the image into the files that name them."""
     chart = {r"^version: .*": f"version: {release.semver}", r"^appVersion: .*": f"appVersion: {release.tag}"}
-    substitute(release.source / "setup.cfg", {r"^(license = .*)": rf"\1\nurl = {release.url}"})
     substitute(release.source / "manifests/chart/Chart.yaml", chart)
     for name in ("values.yaml", "files/defaults.json"):
         substitute(
@@ -189,6 +201,28 @@ def copy_chart_as_metallb(directory: Path) -> None:
     substitute(copy / "Chart.yaml", {r"^name: crier$": "name: metallb"})
 
 
+def describe_release(release: Release) -> None:
+    """Write the release's notes, and give each package its licence and its lines for the installation."""
+    source = release.source
+    notes = release.write("release-notes.md", release_notes.render_notes(release))
+    (source / "README.md").write_bytes(b"# Crier\n\n" + notes)  # the description of the Python package
+    shutil.copy(source / "LICENSE", source / "manifests")
+    for name, folder in CHARTS.items():
+        chart = source / "manifests" / folder
+        shutil.copy(source / "LICENSE", chart)
+        rewrite(chart / "README.md", partial(release_notes.rewrite_chart_readme, release, name))
+        if release.url:  # GitHub links a package to the repository that it names as its source
+            substitute(chart / "Chart.yaml", {r"^(type: .*)": rf"\1\nsources: [{release.url}]"})
+    for library in (project.parent for project in source.glob("*/pyproject.toml")):
+        rewrite(library / "README.md", partial(release_notes.rewrite_library_readme, release, library.name))
+    if release.url:
+        substitute(source / "setup.cfg", {r"^(license = .*)": rf"\1\nurl = {release.url}"})
+
+
+def rewrite(file: Path, change: Callable[[str], str]) -> None:
+    file.write_text(change(file.read_text(encoding="utf-8")), encoding="utf-8")
+
+
 def substitute(file: Path, changes: Mapping[str, str]) -> None:
     text = file.read_text(encoding="utf-8")
     for pattern, replacement in changes.items():
@@ -202,12 +236,13 @@ def manifests(release: Release) -> None:
     """Write the manifests: the files to apply, a directory for kustomize, and the charts."""
     directory = release.source / "manifests"
     write_installations(release)
-    for name, part, prefix in (
-        ("manifests.tar.gz", directory, "manifests/"),
-        (f"crier-{release.semver}.tgz", directory / "chart", "crier/"),
-        (f"metallb-{release.semver}.tgz", directory / "metallb", "metallb/"),
-    ):
-        release.write(name, archives.compress(archives.tar(part, release.moment, prefix=prefix)))
+
+    def pack(file: str, folder: Path, prefix: str) -> None:
+        release.write(file, archives.compress(archives.tar(folder, release.moment, prefix=prefix)))
+
+    pack("manifests.tar.gz", directory, "manifests/")
+    for name, folder in CHARTS.items():
+        pack(f"{name}-{release.semver}.tgz", directory / folder, f"{name}/")
 
 
 def write_installations(release: Release) -> None:
@@ -282,7 +317,7 @@ def image_settings(release: Release) -> dict[str, Any]:
         "User": user,
         "Cmd": json.loads(command),
         "Env": ["PATH=/usr/bin"],
-        "Labels": {f"org.opencontainers.image.{name}": value for name, value in labels.items()},
+        "Labels": {f"org.opencontainers.image.{name}": value for name, value in labels.items() if value},
     }
 
 
@@ -291,7 +326,7 @@ def krew_manifest(release: Release, plugins: Mapping[str, bytes]) -> str:
     platforms = [
         {
             "selector": {"matchLabels": {"os": "linux", "arch": arch}},
-            "uri": f"{release.url}/releases/download/v{release.tag}/kubectl-crier-linux-{arch}.tar.gz",
+            "uri": release.address_of(f"kubectl-crier-linux-{arch}.tar.gz"),
             "sha256": hashlib.sha256(archive).hexdigest(),
             "bin": "kubectl-crier",
         }

@@ -44,9 +44,10 @@ OPTIMIZED: Final = (
 DEBIAN: Final = (
     "base-files", "netbase", "libc6", "libgcc-s1", "libssl3", "zlib1g", "libexpat1", "libffi8", "libbz2-1.0",
     "liblzma5", "libuuid1", "python3.11-minimal", "libpython3.11-minimal", "libpython3.11-stdlib",
-    "libbpf1", "libelf1",
+    "libbpf1", "libelf1", "gcc-12-base",
 )  # fmt: skip
-"""Debian packages in the image: Python, libbpf, and the libraries that they and the wheels link to (ldd)."""
+"""Debian packages in the image: Python, libbpf, and the libraries that they and the wheels link to (ldd).
+gcc-12-base has the licence of libgcc."""
 
 UNUSED: Final = (
     # documentation, translations, character sets of other systems; /usr/share/doc/*/copyright stays
@@ -235,7 +236,9 @@ def copy_own_packages(site: Path, scratch: Path) -> None:
         sys.executable, "-c", "import setuptools; setuptools.setup()", "--quiet", "egg_info",
         "--egg-base", str(site), cwd=scratch,
     )  # fmt: skip
-    (site / "crier_lb.egg-info" / "SOURCES.txt").unlink()  # it contains the path of the build directory
+    metadata = site / "crier_lb.egg-info"
+    (metadata / "SOURCES.txt").unlink()  # it contains the path of the build directory
+    shutil.copyfile(CHECKOUT / "LICENSE", metadata / "LICENSE")
 
 
 def write_commit(file: Path) -> None:

@@ -16,11 +16,13 @@ jobs:
       contents: read
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3-venv
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
       - run: make release IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}" URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" ARGS="--tag $GITHUB_REF_NAME"
         shell: bash
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: dist
@@ -28,6 +30,7 @@ jobs:
     needs: [test, build]
     runs-on: ubuntu-latest
     permissions:
+      artifact-metadata: write
       attestations: write
       contents: write
       id-token: write
@@ -36,10 +39,10 @@ jobs:
       GH_REPO: ${{ github.repository }}
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: release
-      - uses: actions/attest-build-provenance@v2
+      - uses: actions/attest@v4
         with:
           subject-path: "*"
       - run: echo "$GH_TOKEN" | buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io
@@ -49,4 +52,4 @@ jobs:
       - run: buildah manifest push --all crier "docker://ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
       - run: echo "$GH_TOKEN" | helm registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io
       - run: for chart in crier-*.tgz metallb-*.tgz; do helm push "$chart" "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"; done
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --title "Crier ${GITHUB_REF_NAME#v}" --notes "See CHANGELOG.md." -- *
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --title "Crier ${GITHUB_REF_NAME#v}" --notes-file release-notes.md -- *

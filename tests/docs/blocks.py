@@ -102,9 +102,8 @@ def _build_dist(image: str) -> Path:
     deliver, release = import_hack("deliver"), import_hack("release")
     source = place / "source"
     shutil.copytree(CHECKOUT / "manifests", source / "manifests")
-    shutil.copy(CHECKOUT / "setup.cfg", source)
     name, _, version = image.rpartition(":")
-    made = release.Release(source, place / "dist", version, name, release.URL, 0)
+    made = release.Release(source, place / "dist", version, name, "", 0)
     release.name_release(made)
     deliver.write_manifests(made)
     return made.out

@@ -15,7 +15,8 @@ from packaging.requirements import Requirement
 from crier.version import RELEASE
 
 CHECKOUT = Path(__file__).parents[2]
-VERSION = f"{RELEASE}0" if RELEASE.endswith(".dev") else RELEASE  # as PEP 440 normalizes it
+VERSION = f"{RELEASE.removesuffix('.dev')}.dev0"
+"""The libraries' version in each checkout.  Only `make release` replaces it."""
 LIBRARIES = {"bgp_lite": 8, "memberlist": 10}
 """The libraries, and how many packages pip may install for each, itself included."""
 

@@ -107,6 +107,13 @@ def test_the_image_has_no_other_programs_and_no_setuid_or_world_writable_files(i
         assert stat.S_ISLNK(mode) or not mode & stat.S_IWOTH, path
 
 
+def test_each_package_has_its_licence(image: Path) -> None:
+    debian = [file.stem for file in (image / "var/lib/dpkg/status.d").glob("*.md5sums")]
+    assert "libgcc-s1" in debian  # its folder is a link to that of another package
+    assert [name for name in debian if not (image / "usr/share/doc" / name / "copyright").is_file()] == []
+    assert (image / SITE / "crier_lb.egg-info/LICENSE").read_bytes() == (CHECKOUT / "LICENSE").read_bytes()
+
+
 def test_the_main_packages_have_their_bytecode(image: Path) -> None:
     """The image is read-only at run time, so a module without bytecode would be compiled at every start."""
     for path in (image / SITE).rglob("*.py"):

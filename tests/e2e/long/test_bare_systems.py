@@ -1,23 +1,39 @@
-"""Runs the README's commands and the release on new, minimal systems.  `.ci/run` covers Debian 13."""
+"""Runs the README's commands and the release on a new, minimal Debian 12, with the commit of a release.
+
+`.ci/run` covers Debian 13, and the commit as it is.
+"""
 
 import subprocess
+from pathlib import Path
 
 import pytest
 import yaml
 
-from tests.docs.blocks import CHECKOUT
+from tests.hack.releasing import NUMBER, commit_release
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(3600)]
 
 
-def test_the_demo_and_the_tests_pass_on_debian_12() -> None:
-    assert subprocess.run(["make", "test-bare", "SUITE=bookworm"], cwd=CHECKOUT, check=False).returncode == 0
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    commit_release(copy := tmp_path / "crier")
+    return copy
 
 
-def test_the_release_needs_only_what_its_workflow_installs() -> None:
-    job = yaml.safe_load((CHECKOUT / ".github/workflows/release.yaml").read_text())["jobs"]["build"]
-    (installation,) = [step["run"] for step in job["steps"] if "apt-get install" in step.get("run", "")]
+def test_the_demo_and_the_tests_pass_on_debian_12(checkout: Path) -> None:
+    assert subprocess.run(["make", "test-bare", "SUITE=bookworm"], cwd=checkout, check=False).returncode == 0
+
+
+def test_the_release_needs_only_what_its_workflow_installs(checkout: Path) -> None:
+    job = yaml.safe_load((checkout / ".github/workflows/release.yaml").read_text())["jobs"]["build"]
+    installation, _safe_directory, build = (step["run"] for step in job["steps"] if "run" in step)
     packages = installation.partition("--no-install-recommends")[2].split()
     suite = job["container"].removeprefix("debian:")
-    command = "make release && cd dist && sha256sum --check SHA256SUMS && grep -q DaemonSet crier.yaml"
-    assert subprocess.run([CHECKOUT / "hack/bare.sh", suite, command, *packages], check=False).returncode == 0
+    command = f"""set -e
+        GITHUB_SERVER_URL=https://github.com GITHUB_REPOSITORY=Owner/Crier GITHUB_REF_NAME=v{NUMBER}
+        {build}
+        cd dist
+        sha256sum --check SHA256SUMS
+        grep -q "image: ghcr.io/owner/crier:{NUMBER}$" crier.yaml
+    """
+    assert subprocess.run([checkout / "hack/bare.sh", suite, command, *packages], check=False).returncode == 0
