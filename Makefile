@@ -51,12 +51,9 @@ test-kernels:  ## the BPF program on all of Debian's kernels, also for arm64; pa
 	@hack/setup.sh long
 	@$(PY) -m pytest -q -n0 -rP -m "system or not system" tests/e2e/kernels $(ARGS)
 
-test-long:  ## new seeds with coverage, a sample of mutants, all old releases, kernels and Pythons, the newest Kubernetes, random faults for minutes, the programs of bench/
+test-long:  ## hours: new seeds, mutants, old releases, all kernels and Pythons, the newest Kubernetes, random faults, bench/; PARTS=... selects some
 	@hack/setup.sh long
-	@export CRIER_FIRST_SEED=$${CRIER_FIRST_SEED:-$$(date +%s)}; echo "CRIER_FIRST_SEED=$$CRIER_FIRST_SEED"; \
-	CRIER_VIRTUAL_SEEDS=10 $(PY) hack/coverage.py -q -n 2 -m "not system and not alone" --hypothesis-profile=random $(ARGS); \
-	first=$$?; $(MAKE) --no-print-directory mutants ARGS="--deciding --fresh --sample 200 --seed $$CRIER_FIRST_SEED --min-percent 85"; \
-	second=$$?; $(PY) hack/tests.py long $(ARGS) && [ $$first = 0 -o $$first = 5 ] && [ $$second = 0 ]
+	@hack/long.sh "$(or $(PARTS),seeds mutants marked)" $(ARGS)
 
 test-cluster: setup  ## install, test, update and uninstall Crier on the cluster of KUBECONFIG; IMAGE=... names the image
 	@CRIER_TEST_CLUSTER=yes $(PY) -m pytest -n0 -x $(if $(ARGS),$(ARGS),tests/e2e/cluster)

@@ -28,7 +28,7 @@ PROGRAMS='
     kubectl                         1.21    -                image,release              version --client
     qemu-aarch64-static             7.2     qemu-user-static release                    --version
     mmdebstrap                      1.3     mmdebstrap       bare                       --version
-    go                              1.25    -                system                     version
+    go                              1.26    -                system                     version
     kubectl                         1.32    -                system                     version --client
     helm                            3.18    -                system                     version --short
     kube-apiserver                  1.34    -                system                     --version

@@ -21,16 +21,21 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 360
     container:
-      image: golang:1.25-bookworm
-      options: --privileged --init # the tests create network namespaces and load BPF programs
+      image: golang:1.26-bookworm
+      env:
+        GOTOOLCHAIN: auto # fetches a newer Go for a module that needs it, which the image would refuse
+      # The tests create network namespaces, load BPF programs, and run containers in cgroups of their own.
+      options: --privileged --init --cgroupns=host
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends python3-venv
-      - uses: actions/checkout@v4
+      - name: Allow user namespaces, which Ubuntu restricts, for the demo without root
+        run: sysctl --ignore --write kernel.apparmor_restrict_unprivileged_userns=0
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the updates start from earlier releases
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2 # for Helm, kustomize, kube-apiserver and other Pythons
+      - uses: mamba-org/setup-micromamba@v3 # for Helm, kustomize, kube-apiserver and other Pythons
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -44,10 +49,10 @@ jobs:
     runs-on: ${{ matrix.system }}
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.14"
       - run: python -m pip install --constraint constraints.txt .

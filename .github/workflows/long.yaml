@@ -10,4 +10,9 @@ jobs:
   test-long:
     uses: ./.github/workflows/ci.yaml
     with:
-      commands: '["make test-long"]'
+      # Together, these are `make test-long`, which is too long for one job.
+      commands: >-
+        ["make test-long PARTS='seeds mutants'",
+        "make test-long PARTS=marked ARGS='tests/e2e/long/test_programs.py'",
+        "make test-long PARTS=marked ARGS='tests/e2e/long --ignore=tests/e2e/long/test_programs.py'",
+        "make test-long PARTS=marked ARGS='--ignore=tests/e2e/long'"]

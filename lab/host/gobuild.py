@@ -50,7 +50,7 @@ def find_go(purpose: str) -> str:
     for place in (None, *GO_PLACES):
         if (go := shutil.which("go", path=place)) is not None:
             return go
-    raise NotPossible(f"{purpose}, and there is no `go`: install Go 1.25 or newer (https://go.dev/dl)")
+    raise NotPossible(f"{purpose}, and there is no `go`: install a current Go (https://go.dev/dl)")
 
 
 def run_go(go: str, *arguments: str, cwd: Path, **environment: str) -> str:
