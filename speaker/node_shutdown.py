@@ -11,12 +11,11 @@ from typing import Final
 
 import trio
 
-from crier.net.tcp_check import find_connect_error
+from crier.net.tcp_check import LOOPBACK_ADDRESSES, find_connect_error
 
 SIGNAL_SPREAD: Final = 0.3
 """Seconds by which another program may get its SIGTERM later than the speaker."""
 KUBELET_HEALTH_PORT: Final = 10248
-_HOSTS: Final = ("127.0.0.1", "::1")  # K3s with IPv6 has only the latter
 _CONNECT_TIMEOUT, _REPLY_TIMEOUT = 5.0, 1.0
 
 
@@ -28,22 +27,22 @@ class RebootCheck:
 
     async def find_kubelet(self) -> None:
         """Look for the kubelet's health port.  Call this at the start."""
-        errors = [await find_connect_error(host, KUBELET_HEALTH_PORT, _CONNECT_TIMEOUT) for host in _HOSTS]
-        self._has_kubelet = None in errors
+        for host in LOOPBACK_ADDRESSES:
+            self._has_kubelet |= await find_connect_error(host, KUBELET_HEALTH_PORT, _CONNECT_TIMEOUT) is None
 
     async def is_reboot(self, *, has_kube_proxy: bool) -> bool:
         if not (self._has_kubelet or has_kube_proxy):
             return False
         # The data plane has no other use for an HTTP library, which would cost memory all the time.
-        from crier.net.kube_proxy import HEALTH, http_get
+        from crier.net.kube_proxy import HEALTH_PORT, get_from_loopback
 
         async def has_ended(port: int) -> bool:
             # An open port proves nothing, because a process takes a while to exit on a busy node.
-            return {(await http_get(host, port, "/healthz")).state for host in _HOSTS} == {"absent"}
+            return (await get_from_loopback(port, "/healthz")).state == "absent"
 
         await trio.sleep(SIGNAL_SPREAD)
         with trio.move_on_after(_REPLY_TIMEOUT):
-            if has_kube_proxy and await has_ended(HEALTH[1]):
+            if has_kube_proxy and await has_ended(HEALTH_PORT):
                 return True
             return self._has_kubelet and await has_ended(KUBELET_HEALTH_PORT)
         return False

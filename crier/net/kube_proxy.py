@@ -9,8 +9,10 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 import h11
 import trio
 
-HEALTH: Final = ("127.0.0.1", 10256)
-"""Address and port at which kube-proxy says whether it works."""
+from crier.net.tcp_check import LOOPBACK_ADDRESSES
+
+HEALTH_PORT: Final = 10256
+"""The port at which kube-proxy says whether it works."""
 METRICS: Final = ("127.0.0.1", 10249)
 """Address and port of kube-proxy's metrics server, which also serves `/proxyMode`."""
 TIMEOUT: Final = 1.0
@@ -41,6 +43,14 @@ async def http_get(host: str, port: int, path: str) -> Reply:
         except (OSError, trio.BrokenResourceError, h11.ProtocolError):
             return Reply("absent")
     return Reply("silent")
+
+
+async def get_from_loopback(port: int, path: str) -> Reply:
+    """Return the response of the first loopback address at which the port is open."""
+    for host in LOOPBACK_ADDRESSES:
+        if (response := await http_get(host, port, path)).state != "absent":
+            break
+    return response
 
 
 async def _get(stream: trio.SocketStream, path: str, limit: int) -> Reply:
@@ -81,6 +91,10 @@ async def counts_no_local_endpoints(hosts: Iterable[str], port: int) -> bool:
     replies = [await http_get(host, port, "/") for host in hosts]
     bodies = [reply.text for reply in replies if reply.state != "absent"]
     return bool(bodies) and all(_NO_LOCAL_ENDPOINTS.search(body) for body in bodies)
+
+
+async def fetch_metrics() -> str:
+    return (await http_get(*METRICS, "/metrics")).text
 
 
 async def kube_proxy_mode() -> str:

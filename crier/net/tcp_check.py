@@ -18,6 +18,8 @@ import trio
 from crier.net import bpf
 from crier.net.packets import SYN
 
+LOOPBACK_ADDRESSES: Final = ("127.0.0.1", "::1")
+"""Where the programs of a node have their health ports.  K3s with IPv6 has only the latter."""
 _SO_MEMINFO: Final = 55
 _MEMINFO_DROPS: Final = struct.Struct("32xI")
 """SK_MEMINFO_DROPS, the ninth counter of that option (linux/sock_diag.h)."""

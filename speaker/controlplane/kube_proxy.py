@@ -15,7 +15,7 @@ import trio
 
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.inspect.speaker_documents import KubeProxyStatus
-from crier.net.kube_proxy import HEALTH, MAX_METRICS, METRICS, Reply, State, http_get
+from crier.net.kube_proxy import HEALTH_PORT, MAX_METRICS, State, fetch_metrics, get_from_loopback
 from crier.ops.clock import unix_time
 from crier.ops.hold_down import HoldDown
 from speaker.controlplane.status import events
@@ -37,13 +37,17 @@ _SYNC_METRICS: Final = "kubeproxy_sync_proxy_rules_"
 _SYNCED: Final = re.compile(rf"^{_SYNC_METRICS}last_timestamp_seconds\S* [1-9]", re.MULTILINE)
 
 
+async def _ask(path: str) -> State:
+    return (await get_from_loopback(HEALTH_PORT, path)).state
+
+
 async def _awaits_first_sync() -> bool:
     """Return True if kube-proxy's metrics show that it has written no rules yet.  `/healthz` says 200 then.
 
     The time of the last sync is 0 or missing until then.  Return False for the metrics of another
     program, and for a response that was cut off at `MAX_METRICS` bytes.
     """
-    text = (await http_get(*METRICS, "/metrics")).text
+    text = await fetch_metrics()
     return _SYNC_METRICS in text and len(text.encode()) < MAX_METRICS and not _SYNCED.search(text)
 
 
@@ -88,15 +92,12 @@ class KubeProxyWatch:
 
     async def check(self) -> None:
         """Run one health check, and report a changed result."""
-        host, port = HEALTH
-        response = await http_get(host, port, "/healthz")
-        if response.state == "absent":  # nothing listens on the port
-            response = await http_get(host := "::1", port, "/healthz")  # K3s with IPv6
+        state = await _ask("/healthz")
         # On a node that is being deleted, /healthz fails and /livez succeeds: kube-proxy works, but wants no
         # new connections (KEP-3836).
-        is_leaving = response.state == "unhealthy" and (await http_get(host, port, "/livez")).state == "works"
-        response = Reply("works") if is_leaving else response
-        self._failures = 0 if response.state == "works" else self._failures + 1
+        is_leaving = state == "unhealthy" and await _ask("/livez") == "works"
+        state = "works" if is_leaving else state
+        self._failures = 0 if state == "works" else self._failures + 1
         is_healthy = self._failures == 0 and not is_leaving
         # Read the large metrics only while kube-proxy is healthy, but not yet known to work.
         self._awaits_sync = is_healthy and not self.works and await _awaits_first_sync()
@@ -104,7 +105,7 @@ class KubeProxyWatch:
         # A few failures change nothing, because kube-proxy's rules stay in place.
         if self._failures == 0 or self._failures >= MAX_FAILURES:
             self.works = works
-            self._update_status(response.state)
+            self._update_status(state)
         self._report_to_dataplane(works=works, is_leaving=is_leaving)
 
     def _update_status(self, state: State) -> None:

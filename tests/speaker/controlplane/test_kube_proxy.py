@@ -12,9 +12,20 @@ from __future__ import annotations
 import pytest
 import trio
 
-from speaker.controlplane import kube_proxy
-from speaker.controlplane.kube_proxy import CHECK_INTERVAL, IDLE_INTERVAL, MAX_FAILURES, KubeProxyWatch, Reply
+from crier.net import kube_proxy
+from crier.net.kube_proxy import Reply
+from speaker.controlplane.kube_proxy import CHECK_INTERVAL, IDLE_INTERVAL, MAX_FAILURES, KubeProxyWatch
 from speaker.ipc.messages import KubeProxyState
+
+
+async def test_a_kube_proxy_is_found_at_the_ipv6_loopback_address(monkeypatch):
+    async def http_get(host, port, path):
+        return Reply("works" if host == "::1" else "absent")
+
+    monkeypatch.setattr(kube_proxy, "http_get", http_get)
+    watch = KubeProxyWatch("a")
+    await watch.check()
+    assert watch.works
 
 
 async def test_few_queries_while_kube_proxy_works_and_a_failure_is_known_soon(monkeypatch, autojump_clock):

@@ -27,9 +27,9 @@ from crier.kube.model.gossip_port import PublishedPort
 from crier.kube.model.node import EXCLUDE_LABEL
 from crier.kube.model.node_facts import facts_document
 from crier.kube.model.states import MINORITY_ANNOTATION
+from crier.net.kube_proxy import Reply
 from lab.api.faults import FaultRule
 from speaker.controlplane import health as probes
-from speaker.controlplane import kube_proxy
 from speaker.controlplane.cluster.partition_timer import MIN_PARTITION_TIME
 from speaker.ipc.messages import DesiredState, KubeProxyState, Members, MemberStatus, NodeAddresses, Vip
 from tests.speaker.controlplane.lab import (
@@ -131,10 +131,10 @@ async def test_a_speaker_that_can_respond_for_nothing_is_not_ready() -> None:
 
 @on_virtual_clock
 async def test_the_dataplane_learns_that_kube_proxy_works(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def ask(*_: object) -> kube_proxy.Reply:
-        return kube_proxy.Reply("works")
+    async def ask(*_: object) -> Reply:
+        return Reply("works")
 
-    monkeypatch.setattr(kube_proxy, "http_get", ask)
+    monkeypatch.setattr("crier.net.kube_proxy.http_get", ask)
     async with open_cluster() as cluster, running(cluster) as speaker:
         await until(lambda: KubeProxyState(works=True) in speaker.dataplane.received)
 

@@ -24,8 +24,9 @@ from crier.inspect.move_tests import Verdict
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.endpoints import Endpoint, EndpointPort, EndpointSlice
 from crier.kube.model.service import ServicePort
-from speaker.controlplane import kube_proxy
-from speaker.controlplane.kube_proxy import KubeProxyWatch, Reply
+from crier.net import kube_proxy
+from crier.net.kube_proxy import Reply
+from speaker.controlplane.kube_proxy import MAX_FAILURES, KubeProxyWatch
 from speaker.controlplane.pages.service_check import (
     LAN_TIMEOUT,
     MAX_POD_TESTS,
@@ -87,7 +88,7 @@ async def test_each_reply_of_kube_proxy_gives_its_state(answer, reply, monkeypat
 
 async def test_a_kube_proxy_is_broken_only_after_max_failures(monkeypatch: pytest.MonkeyPatch) -> None:
     """A busy one may reply late, so the state stays "works" until the last of the silent checks."""
-    replies = [Reply("works"), *[Reply("silent")] * kube_proxy.MAX_FAILURES, Reply("works")]
+    replies = [Reply("works"), *[Reply("silent")] * MAX_FAILURES, Reply("works")]
 
     async def ask(_host: str, _port: int, path: str) -> Reply:
         return replies.pop(0) if path == "/healthz" else Reply("absent")
@@ -100,7 +101,7 @@ async def test_a_kube_proxy_is_broken_only_after_max_failures(monkeypatch: pytes
         await watch.check()
         found.append((watch.works, watch.status.state))
     good, bad = (True, "works"), (False, "silent")
-    assert found == [*[good] * kube_proxy.MAX_FAILURES, bad, good]
+    assert found == [*[good] * MAX_FAILURES, bad, good]
     assert [event.reason for event in recorded] == ["KubeProxyFailed", "KubeProxyWorks"]
 
 
@@ -111,7 +112,7 @@ async def test_a_cluster_without_kube_proxy_has_no_problem(monkeypatch: pytest.M
     monkeypatch.setattr(kube_proxy, "http_get", ask)
     recorded: list[Event] = []
     watch = KubeProxyWatch("n1", recorded.append)
-    for _ in range(2 * kube_proxy.MAX_FAILURES):
+    for _ in range(2 * MAX_FAILURES):
         await watch.check()
     assert (watch.status.state, watch.problem, recorded) == ("absent", "", [])
 
