@@ -216,7 +216,7 @@ class Settings(CommonSettings):
         default=300,
         minimum=0,
         maximum=_DAY,
-        help="seconds for which a node keeps its VIPs without its speaker; 0: they move at once",
+        help="limit in seconds for how long a node keeps its VIPs without its speaker; 0: no peer stands in",
     )
     metallb_election: bool = flags.switch(
         "--metallb-election",
@@ -228,7 +228,8 @@ class Settings(CommonSettings):
         "--keep-connections",
         env="CRIER_KEEP_CONNECTIONS",
         default=True,
-        help="open connections stay with their node when a VIP or a route moves",
+        help="open connections stay with their node when a VIP or a route moves; false: moves reset them, and"
+        " failovers wait for --hiccup-time",
     )
     connection_wait: int = flags.integer(
         "--connection-wait",

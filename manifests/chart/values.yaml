@@ -19,7 +19,7 @@ loadBalancerClass: ""
 ipAddressPools: {}
 l2Advertisements: {}
 bgpAdvertisements: {}
-# With `gossipFailover: true`, a router without BFD drops a dead node at once (docs/guides/bgp.md#fail-over-without-bfd):
+# With `gossipFailover: true`, a router without BFD need not wait for the hold time (docs/guides/bgp.md#fail-over-without-bfd):
 #   bgpPeers: {tor: {myASN: 64500, peerASN: 64501, peerAddress: 192.0.2.1, gossipFailover: true}}
 bgpPeers: {}
 bfdProfiles: {}
@@ -206,12 +206,13 @@ speaker:
   failoverTime: 100ms
   # for how long a node may be silent before its pods become unready, or a takeover may reset its connections, 0s to 10s
   hiccupTime: 2s
-  # open connections stay with their node when a VIP moves; false leaves the capabilities, so that speakers remove their program
+  # open connections stay with their node when a VIP moves; with false, moves reset them, and failovers wait for hiccupTime;
+  # false leaves the capabilities, so that speakers remove their program
   keepConnections: true
   # seconds for which open TCP connections wait for a silent node, 0 to 3600
   connectionWait: 5
   # false drops the capabilities NET_ADMIN, BPF and PERFMON, the SELinux type spc_t and both hostPath volumes, if a policy
-  # forbids them; then open connections end when a VIP moves
+  # forbids them; then moves reset open connections, and failovers wait for hiccupTime
   netAdmin: true
   # mount the node's /sys/fs/bpf, where a speaker leaves its flow maps for the next one; false if nodes lack that directory
   mountBPFFS: true
@@ -282,7 +283,7 @@ speaker:
   extraEnv: []
   extraContainers: []
 
-# if a node dies, take its pods out of all Services in a few seconds instead of 45; needs Kubernetes 1.30
+# if a node dies, take its pods out of all Services in a few seconds instead of almost a minute; needs Kubernetes 1.30
 podFailover:
   enabled: false
   # do nothing while more nodes, or more than a third of all nodes, are down

@@ -126,8 +126,8 @@ class Settings:
         default="100ms",
         minimum="10ms",
         maximum="10s",
-        help="target time from a machine's failure until another one takes its VIPs; a shorter time than the"
-        " default has no effect, because each move ends the open connections",
+        help="target time for detecting a machine's failure; the takeover also waits for --hiccup-time; a"
+        " shorter time than the default has no effect, because each move ends the open connections",
     )
     hiccup_time: float = flags.duration(
         "--hiccup-time",

@@ -111,7 +111,10 @@ def _describe(session: SpeakerBgpSession, peers: _Peers, *, can_be_outbid: bool)
     peer = peers.by_name[session.peer]
     # Only with failover by gossip do the routes have a MED.
     if can_be_outbid and session.med and not session.failover_problem:
-        text = f"{OUTAGE} for less than a second (failover by gossip), if the router compares the MED"
+        text = (
+            f"{OUTAGE} for less than a second (failover by gossip), if the router compares the MED; "
+            "without connection persistence, for the hiccup time"
+        )
         return Finding("ok", text, check=StepName.BGP_FAILOVER)
     if session.bfd == "Up" and session.bfd_time:
         return Finding("ok", f"{OUTAGE} for {session.bfd_time:g} s (BFD)", check=StepName.BGP_FAILOVER)
@@ -151,8 +154,8 @@ def _find_mixes(peers: _Peers, in_use: Collection[str]) -> Iterator[tuple[str, F
 def _find_missing_persistence(cluster: ClusterState, nodes: Collection[str]) -> Iterator[Finding]:
     """Report those of the nodes with failover by gossip that would reset connections when the MED changes."""
     text = (
-        "failover by gossip runs without connection persistence, so a hiccup of any node can reset the "
-        "connections of healthy ones"
+        "failover by gossip runs without connection persistence, so it waits for --hiccup-time, and can "
+        "then reset the connections of healthy nodes"
     )
     remedy = Remedy("turn on connection persistence (docs/concepts/connections.md), or use BFD instead")
     hint = Finding("hint", text, remedy, grade="follows", check=StepName.BGP_FAILOVER)

@@ -116,7 +116,7 @@ def report_pod_failover_off(cluster: ClusterState) -> Iterator[Finding]:
     if why := max((document.pod_failover_inactive for document in documents), default=""):
         yield Finding("note", f"is inactive: {why}", grade="seen", check="pod-failover")
     elif is_off and len(cluster.speakers) >= MIN_POD_FAILOVER_SPEAKERS:
-        text = "is off, so new connections would go to a dead node's pods for 40 to 50 s"
+        text = "is off, so new connections would go to a dead node's pods for almost a minute"
         remedy = Remedy(
             "on Kubernetes 1.30 or newer, add the component pod-failover or set the chart's "
             "podFailover.enabled; docs/guides/pod-failover.md names the permission that it needs"

@@ -33,7 +33,7 @@ _FIXES: Final[Mapping[str, str]] = {
     ProblemCode.NO_LIBBPF: "use Crier's image, or install libbpf 1 in yours",
     ProblemCode.OLD_KERNEL: "update the node's kernel",
     ProblemCode.VERIFIER_REFUSES: (
-        "report this message as a bug in Crier; docs/internals/persistence.md lists the tested kernels"
+        "report this message as a bug in Crier; docs/reference/support-matrix.md lists the tested kernels"
     ),
     ProblemCode.KERNEL_REFUSES: (
         "use Linux 5.12 or newer, a seccomp profile that allows bpf(), and with SELinux the type spc_t "
@@ -64,7 +64,7 @@ def advise_on_bpf_problem(code: str, node: str, section: str) -> tuple[Grade, Re
     if code == ProblemCode.SILENT_PEERS:
         words = (
             "look for IP source guard, or a hypervisor's stateful firewall "
-            "(Proxmox: docs/reference/support-matrix.md): "
+            "(Proxmox: docs/install/network.md#hypervisors): "
             "see whether frames with a TTL below 16 leave and return "
             f"(docs/operate/troubleshooting.md, {section})"
         )

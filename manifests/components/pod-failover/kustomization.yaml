@@ -1,4 +1,4 @@
-# The component ha, and --pod-failover: if a node dies, its pods leave all Services in a few seconds instead of 45.
+# The component ha, and --pod-failover: if a node dies, its pods leave all Services in seconds instead of almost a minute.
 # Needs Kubernetes 1.30. There are two controllers, because one may run on the failed node.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
