@@ -6,7 +6,7 @@ wait.  A failure after `MAX_HOLD`, one hour, counts as a first one again.
 
 from __future__ import annotations
 
-from crier.ops.hold_down import FIRST_HOLD, MAX_HOLD, HoldDown
+from crier.ops.hold_down import FIRST_HOLD, MAX_HOLD, FlappingNodes, HoldDown
 
 
 def test_each_further_failure_doubles_the_wait_until_a_quiet_hour() -> None:
@@ -20,3 +20,14 @@ def test_each_further_failure_doubles_the_wait_until_a_quiet_hour() -> None:
             hold_down.record_success(now)
         waits.append(now - failed_at)
     assert waits == [0, FIRST_HOLD, 2 * FIRST_HOLD, 4 * FIRST_HOLD, 0]
+
+
+def test_a_node_that_never_returns_is_forgotten() -> None:
+    nodes = FlappingNodes()
+    nodes.update(["a"], running=(), now=0)
+    nodes.update([], running=["a"], now=1)
+    nodes.update(["a"], running=(), now=2)
+    nodes.update([], running=(), now=2 * MAX_HOLD)
+    assert nodes.names == {"a"}
+    nodes.update([], running=(), now=2 * MAX_HOLD + 3)
+    assert nodes.names == set()

@@ -4,6 +4,7 @@ import pytest
 
 from crier.ops.silences import SILENCE_LIFETIME
 from speaker.dataplane.peers.gossip import UPDATE_TIMEOUT
+from speaker.dataplane.peers.silences import SilenceLog
 from tests.speaker.dataplane.one_owner import Cluster
 from tests.tools.extended import extended
 
@@ -53,3 +54,12 @@ def test_a_group_that_is_cut_off_does_not_blame_the_majority():
     lan.heal()
     lan.run(5.0)
     assert count(lan) == {"n1": 1, "n2": 1}
+
+
+def test_a_node_that_never_returns_is_forgotten():
+    log = SilenceLog("n0")
+    log.begin("n1", since=0)
+    log.summarize(SILENCE_LIFETIME - 1)
+    assert log.was_silent("n1", since=0)
+    log.summarize(SILENCE_LIFETIME + 1)
+    assert not log.was_silent("n1", since=0)
