@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.net import netlink
+from crier.net.nftables.attributes import nest, number
 
 IPS_SEEN_REPLY, IPS_ASSURED, IPS_SRC_NAT, IPS_DST_NAT = 1 << 1, 1 << 2, 1 << 4, 1 << 5
 """The bits of `Entry.status`."""
@@ -29,7 +30,7 @@ _CTA_IP_SRC, _CTA_IP_DST = {4: 1, 6: 3}, {4: 2, 6: 4}
 _CTA_PROTO_NUM, _CTA_PROTO_SRC_PORT, _CTA_PROTO_DST_PORT = 1, 2, 3
 _CTA_FILTER_ORIG_FLAGS, _CTA_FILTER_F_CTA_PROTO_NUM = 1, 1 << 3
 _CTA_STATS_INSERT_FAILED: Final = 9
-_NLA_F_NESTED, _NLA_TYPE_MASK = 0x8000, 0x3FFF
+_NLA_TYPE_MASK: Final = 0x3FFF
 
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _ADDRESS_SIZES: Final = {4: 4, 6: 16}
@@ -61,16 +62,16 @@ class FlowTuple(NamedTuple):
     def encode(self) -> bytes:
         """Return the netlink attributes of this tuple, for a protocol with ports."""
         version = _find_version(self.source)
-        addresses = _nest(
+        addresses = nest(
             _CTA_TUPLE_IP,
             netlink.encode_attribute(_CTA_IP_SRC[version], self.source),
             netlink.encode_attribute(_CTA_IP_DST[version], self.destination),
         )
-        return addresses + _nest(
+        return addresses + nest(
             _CTA_TUPLE_PROTO,
-            _number(_CTA_PROTO_NUM, self.protocol, size=1),
-            _number(_CTA_PROTO_SRC_PORT, self.source_port, size=2),
-            _number(_CTA_PROTO_DST_PORT, self.destination_port, size=2),
+            number(_CTA_PROTO_NUM, self.protocol, size=1),
+            number(_CTA_PROTO_SRC_PORT, self.source_port, size=2),
+            number(_CTA_PROTO_DST_PORT, self.destination_port, size=2),
         )
 
 
@@ -148,14 +149,14 @@ def _peek_destination(body: bytes, tuple_offset: int, size: int) -> bytes:
 
 def select_status(mask: int, value: int) -> bytes:
     """Return a selection for `dump`: the entries whose status bits in `mask` are `value` (Linux 5.15)."""
-    return _number(_CTA_STATUS, value) + _number(_CTA_STATUS_MASK, mask)
+    return number(_CTA_STATUS, value) + number(_CTA_STATUS_MASK, mask)
 
 
 def select_protocol(protocol: int) -> bytes:
     """Return a selection for `dump`: the entries of one IP protocol."""
     flags = netlink.encode_attribute(_CTA_FILTER_ORIG_FLAGS, struct.pack("=I", _CTA_FILTER_F_CTA_PROTO_NUM))
-    wanted = _nest(_CTA_TUPLE_PROTO, _number(_CTA_PROTO_NUM, protocol, size=1))
-    return _nest(_CTA_FILTER, flags) + _nest(_CTA_TUPLE_ORIG, wanted)
+    wanted = nest(_CTA_TUPLE_PROTO, number(_CTA_PROTO_NUM, protocol, size=1))
+    return nest(_CTA_FILTER, flags) + nest(_CTA_TUPLE_ORIG, wanted)
 
 
 def dump(version: int, selection: bytes = b"") -> Iterator[bytes]:
@@ -183,7 +184,7 @@ def find(wanted: FlowTuple, zone: bytes = b"") -> Entry | None:
 def delete(keys: Iterable[EntryKey]) -> None:
     """Delete these entries, as far as they still exist.  Raises OSError."""
     bodies = (
-        _name_entry(key.version, key.encoded_original, key.zone) + _number(_CTA_ID, key.id) for key in keys
+        _name_entry(key.version, key.encoded_original, key.zone) + number(_CTA_ID, key.id) for key in keys
     )
     with _open() as kernel:
         while batch := tuple(islice(bodies, DELETE_BATCH_SIZE)):
@@ -227,16 +228,8 @@ def _header(version: int) -> bytes:
 def _name_entry(version: int, encoded_tuple: bytes, zone: bytes) -> bytes:
     """Return the body of a request about the entry with this tuple."""
     zone_attribute = netlink.encode_attribute(_CTA_ZONE, zone) if zone else b""
-    return _header(version) + _nest(_CTA_TUPLE_ORIG, encoded_tuple) + zone_attribute
+    return _header(version) + nest(_CTA_TUPLE_ORIG, encoded_tuple) + zone_attribute
 
 
 def _read_attributes(body: bytes) -> dict[int, bytes]:
     return {kind & _NLA_TYPE_MASK: value for kind, value in netlink.attributes(body[_NFGENMSG.size :])}
-
-
-def _nest(kind: int, *attributes: bytes) -> bytes:
-    return netlink.encode_attribute(kind | _NLA_F_NESTED, b"".join(attributes))
-
-
-def _number(kind: int, value: int, size: int = 4) -> bytes:
-    return netlink.encode_attribute(kind, value.to_bytes(size))

@@ -77,12 +77,6 @@ def dump(
     return [decode(message_class, each) for each in netlink.read_table(protocol, request, body, keep, most)]
 
 
-def change(request: int, flags: int, body: bytes) -> None:
-    """Add or delete an object over rtnetlink, such as a filter, and wait for the acknowledgement."""
-    with netlink.open_socket(netlink.ROUTING) as kernel:
-        netlink.confirm(kernel, netlink.encode(request, flags | netlink.ACK, body))
-
-
 def decode(kind: Any, raw: netlink.Message) -> Any:
     """Decode a message of the kernel.  `kind` is its pyroute2 class."""
     with _CODEC:

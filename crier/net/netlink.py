@@ -35,6 +35,7 @@ __all__ = [
     "BadNetlink",
     "Message",
     "attributes",
+    "change",
     "confirm",
     "dump",
     "encode",
@@ -81,3 +82,12 @@ def read_table(
     """
     with open_filtering_socket(protocol) as kernel:
         return dump(kernel, request, body, lambda each: keep(each.body), most)
+
+
+def change(request: int, flags: int, body: bytes) -> None:
+    """Add or delete an object over rtnetlink, such as a filter, and wait for the acknowledgement.
+
+    Raises OSError.
+    """
+    with open_socket(ROUTING) as kernel:
+        confirm(kernel, encode(request, flags | ACK, body))

@@ -20,7 +20,7 @@ from pyroute2.netlink.rtnl.ndmsg import ndmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from crier.net import netlink
-from crier.net.kernel_messages import change, dump, encode
+from crier.net.kernel_messages import dump, encode
 from crier.net.kernel_tables import RTPROT_CRIER as RTPROT_CRIER
 from crier.net.kernel_tables import dump_routes
 from crier.net.netlink import ROUTING
@@ -83,12 +83,12 @@ def list_rules(version: int) -> list[Rule]:
 
 
 def add_rule(rule: Rule) -> None:
-    change(rtnl.RTM_NEWRULE, NLM_F_CREATE, _encode_rule(rule))
+    netlink.change(rtnl.RTM_NEWRULE, NLM_F_CREATE, _encode_rule(rule))
 
 
 def delete_rule(rule: Rule) -> None:
     with suppress(FileNotFoundError):
-        change(rtnl.RTM_DELRULE, 0, _encode_rule(rule))
+        netlink.change(rtnl.RTM_DELRULE, 0, _encode_rule(rule))
 
 
 def _encode_rule(rule: Rule) -> bytes:
@@ -122,12 +122,12 @@ def list_routes(version: int, table: int) -> list[Route]:
 
 
 def replace_route(route: Route) -> None:
-    change(rtnl.RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, _encode_route(route))
+    netlink.change(rtnl.RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, _encode_route(route))
 
 
 def delete_route(route: Route) -> None:
     with suppress(ProcessLookupError):  # ESRCH: it is gone
-        change(rtnl.RTM_DELROUTE, 0, _encode_route(route))
+        netlink.change(rtnl.RTM_DELROUTE, 0, _encode_route(route))
 
 
 def _encode_route(route: Route) -> bytes:
@@ -159,7 +159,7 @@ def resolve_neighbor(ifindex: int, address: IPv4Address | IPv6Address, *, accept
         return True
     # NTF_USE makes the kernel act as if it sent a packet there: it starts ARP or NDP, and does not wait.
     use = encode(ndmsg, [("NDA_DST", str(address))], family=family, ifindex=ifindex, flags=NTF_USE)
-    change(rtnl.RTM_NEWNEIGH, NLM_F_CREATE, use)
+    netlink.change(rtnl.RTM_NEWNEIGH, NLM_F_CREATE, use)
     return accept_stale and bool(state & (NUD_STALE | NUD_DELAY | NUD_PROBE))
 
 
@@ -175,4 +175,4 @@ def set_src_valid_mark(interface: str, *, on: bool) -> None:
     for kind in (IPV4_DEVCONF_SRC_VMARK, IFLA_INET_CONF, socket.AF_INET, IFLA_AF_SPEC):
         attribute = netlink.encode_attribute(kind, attribute)
     ifinfomsg = struct.pack("=4xi8x", socket.if_nametoindex(interface))
-    change(rtnl.RTM_SETLINK, 0, ifinfomsg + attribute)
+    netlink.change(rtnl.RTM_SETLINK, 0, ifinfomsg + attribute)

@@ -63,13 +63,13 @@ def add_to_loopback(address: Address) -> None:
     # source address of a new connection.
     lifetime = struct.pack("=IIII", 0, LIFETIME, 0, 0)
     more = encode_attribute(_IFA_CACHEINFO, lifetime) + encode_attribute(_IFA_FLAGS, _U32.pack(_IFA_F_NODAD))
-    _request(_NEWADDR, _CREATE | _REPLACE, _on_loopback(address) + more)
+    netlink.change(_NEWADDR, _CREATE | _REPLACE, _on_loopback(address) + more)
 
 
 def remove_from_loopback(address: Address) -> None:
     """Accept no more packets for this address.  Raises OSError if that fails."""
     try:
-        _request(_DELADDR, 0, _on_loopback(address))
+        netlink.change(_DELADDR, 0, _on_loopback(address))
     except OSError as problem:
         if problem.errno != errno.EADDRNOTAVAIL:  # otherwise its lifetime is over
             raise
@@ -89,7 +89,8 @@ def enable_strict_arp(interface: str) -> bool:
     # Nest the attributes, from the innermost to the outermost.
     for kind in (_IFLA_INET_CONF, socket.AF_INET, _IFLA_AF_SPEC):
         setting = encode_attribute(kind, setting)
-    _request(_SETLINK, 0, _LINK.pack(socket.AF_UNSPEC, 0, socket.if_nametoindex(interface), 0, 0) + setting)
+    link = _LINK.pack(socket.AF_UNSPEC, 0, socket.if_nametoindex(interface), 0, 0)
+    netlink.change(_SETLINK, 0, link + setting)
     return True
 
 
@@ -136,8 +137,3 @@ def _read(sysctl: str, interface: str) -> int:
     """Return the value in use, which is the greater one of the interface's and the general value."""
     files = (Path(f"/proc/sys/net/ipv4/conf/{scope}/{sysctl}") for scope in ("all", interface))
     return max(int(file.read_text(encoding="ascii")) for file in files)
-
-
-def _request(kind: int, flags: int, body: bytes) -> None:
-    with netlink.open_socket(netlink.ROUTING) as sock:
-        netlink.confirm(sock, netlink.encode(kind, flags | netlink.ACK, body))

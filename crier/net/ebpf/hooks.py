@@ -141,10 +141,10 @@ class ClassicTc:
         return [decode(TcMessage, each) for each in found]
 
     def _change(self, request: int, attributes: Sequence[tuple[str, object]], **fields: int) -> None:
-        from crier.net.kernel_messages import TcMessage, change, encode
+        from crier.net.kernel_messages import TcMessage, encode
 
         flags = _CREATE_NEW if request in (_NEW_QDISC, _NEW_FILTER) else 0
-        change(request, flags, encode(TcMessage, attributes, index=self._interface, **fields))
+        netlink.change(request, flags, encode(TcMessage, attributes, index=self._interface, **fields))
 
     def _change_qdisc(self, request: int) -> None:
         self._change(request, [("TCA_KIND", "clsact")], handle=_CLSACT_HANDLE, parent=_CLSACT_PARENT)
