@@ -12,7 +12,6 @@ import random
 from collections.abc import Callable, Container
 from contextlib import suppress
 from ipaddress import ip_address
-from pathlib import Path
 from typing import Final, NamedTuple
 
 import trio
@@ -25,6 +24,7 @@ from memberlist.wire.keyring import NONCE_SIZE, Keyring
 from memberlist.wire.messages import Ack, Error, Ping
 from memberlist.wire.packet import Wire
 from memberlist.wire.stream import Refused
+from speaker.dataplane.peers.gossip_config import read_small_file
 from speaker.ipc.messages import MemberPinged, PingMember
 from speaker.settings import Settings
 
@@ -40,7 +40,6 @@ SERIES_TIMEOUT: Final = 0.03
 """Seconds after which the next ping of the series is sent.  A later reply still counts."""
 MAX_AT_ONCE: Final = 32
 """Largest number of members that are being pinged.  One request for `/host` names at most 16."""
-MAX_SECRET: Final = 65536
 MAX_DATAGRAM: Final = 65536
 
 
@@ -104,7 +103,7 @@ async def has_other_key(member: PingMember, settings: Settings) -> bool:
     The two sides refuse each other's messages then.  Over UDP they would only be silent.
     """
     try:
-        keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
+        keyring = Keyring.metallb(read_small_file(file)) if (file := settings.gossip_key_file) else None
         reply = await exchange((member.address, member.port), Ping(0, ""), Wire(keyring), timeout=TIMEOUT / 2)
     except Refused:  # the reply cannot be decrypted
         return True
@@ -122,7 +121,7 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
     ping: 0 to 19 in the series, and 20 plus the form in the first pings.  On the wire, `first` is added.
     """
     try:
-        keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
+        keyring = Keyring.metallb(read_small_file(file)) if (file := settings.gossip_key_file) else None
         wire = Wire(keyring)
     except (OSError, ValueError, MemberlistError) as problem:
         return UdpResult(str(problem))
@@ -164,8 +163,3 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
     # Pings after the last ack do not count, because their acks may only be late.
     pings = max(series, default=-1) + 1
     return UdpResult("", pings, pings - len(series))
-
-
-def _read_secret(file: Path) -> bytes:
-    with file.open("rb") as opened:
-        return opened.read(MAX_SECRET)

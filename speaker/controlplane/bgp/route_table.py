@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import Path
+from crier.ops.dicts import set_or_remove
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -66,7 +67,4 @@ def diff_route_tables(
 def apply_changes(table: dict[K, V], changes: Mapping[K, V | None]) -> None:
     """Set the new values in `table`, and remove the keys whose new value is None."""
     for key, value in changes.items():
-        if value is None:
-            table.pop(key, None)
-        else:
-            table[key] = value
+        set_or_remove(table, key, value)

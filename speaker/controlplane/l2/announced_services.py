@@ -8,18 +8,17 @@ and after the VIP has moved away, `Withdrawn`.  Does no I/O.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
 from crier.election.candidates import ServiceDecision
 from crier.election.reasons import Limit, UsedByNode
+from crier.ops.dicts import set_or_remove
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import VipStatus
 from speaker.ipc.sorted_vips import find_changed_addresses, find_entries
-
-Value = TypeVar("Value")
 
 _NOT_OWNER = "notOwner", "another node owns its addresses"
 _NO_INTERFACE = "noInterface", "this node has none of the interfaces that the L2Advertisements name"
@@ -150,10 +149,10 @@ class AnnouncedServices:
             return
         interfaces, stand_ins = dict(self.interfaces), dict(self.stand_in_nodes)
         for key, state in changed.items():
-            _put(self._states, key, None if state == _UNINVOLVED else state)
-            _put(self.services, key, state.announced)
-            _put(interfaces, key, state.interfaces)
-            _put(stand_ins, key, state.stand_in_for or None)
+            set_or_remove(self._states, key, None if state == _UNINVOLVED else state)
+            set_or_remove(self.services, key, state.announced)
+            set_or_remove(interfaces, key, state.interfaces)
+            set_or_remove(stand_ins, key, state.stand_in_for or None)
         if interfaces != self.interfaces:
             self.interfaces = interfaces
         self.stand_in_nodes = stand_ins
@@ -222,13 +221,6 @@ def _read_vip_statuses(plan: L2Plan, planned: PlannedService, vips: list[VipStat
     if away_node := next((vip.stand_in_for for vip in vips if vip.stand_in_for), ""):
         return _LocalState(without_interface=without_interface, stand_in_for=away_node, interfaces=interfaces)
     return _LocalState(without_interface=without_interface)
-
-
-def _put(values: dict[str, Value], key: str, value: Value | None) -> None:
-    if value is None:
-        values.pop(key, None)
-    else:
-        values[key] = value
 
 
 def _interfaces(selected: tuple[str, ...] | None, statuses: Iterable[VipStatus]) -> tuple[str, ...]:

@@ -14,9 +14,10 @@ from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from itertools import product
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from crier.net.packets import ip_to_bytes
+from crier.ops.dicts import set_or_remove
 from crier.ops.hold_down import FlappingNodes
 from memberlist import Node, State
 from speaker.dataplane.l2.carrier import SETTLE_TIME
@@ -31,8 +32,6 @@ from speaker.dataplane.peers.pinger import ROUTED, Target
 from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.ipc.availability import ALL_BUT, Availability, to_node_network_pairs
 from speaker.ipc.connectivity import Connectivity
-
-Value = TypeVar("Value")
 
 _INDEXED_ABILITIES: Final = (
     Ability.KEEPS_RECORDS,
@@ -255,7 +254,7 @@ class Peers:
         node = self._look_up(name)
         if node is not None and node == self._members.get(name):
             return None
-        _set_or_remove(self._members, name, node)
+        set_or_remove(self._members, name, node)
         if name == self._me:
             return None
         if node is not None and node.state in (State.DEAD, State.LEFT):
@@ -279,11 +278,11 @@ class Peers:
 
     def _store(self, name: str, metadata: MemberMetadata, abilities: Ability | None) -> None:
         """Index a member's metadata.  `abilities` is None for other programs and for forgotten members."""
-        _set_or_remove(self._abilities, name, abilities)
-        _set_or_remove(self._failed_networks, name, frozenset(metadata.unable) or None)
-        _set_or_remove(self._networks_losing_replies, name, metadata.unheard or None)
-        _set_or_remove(self._cut_off_networks, name, metadata.cut_off or None)
-        _set_or_remove(self._networks_without_interface, name, metadata.missing or None)
+        set_or_remove(self._abilities, name, abilities)
+        set_or_remove(self._failed_networks, name, frozenset(metadata.unable) or None)
+        set_or_remove(self._networks_losing_replies, name, metadata.unheard or None)
+        set_or_remove(self._cut_off_networks, name, metadata.cut_off or None)
+        set_or_remove(self._networks_without_interface, name, metadata.missing or None)
         for ability, names in self._speakers_by_ability.items():
             if abilities is not None and ability in abilities:
                 names.add(name)
@@ -372,10 +371,3 @@ class Peers:
             hung=self.away_nodes.hung,
             crashed=self.away_nodes.crashed,
         )
-
-
-def _set_or_remove(values: dict[str, Value], name: str, value: Value | None) -> None:
-    if value is None:
-        values.pop(name, None)
-    else:
-        values[name] = value
