@@ -40,10 +40,11 @@ from allocator.addresses.refusal import (
     check_pool,
     explain_pool_exclusion,
 )
-from allocator.addresses.request import BY_DHCP, MAX_SHOWN, AddressRequest
+from allocator.addresses.request import BY_DHCP, AddressRequest
 from allocator.addresses.table import AllocationTable
 from crier.kube.model.address_ranges import is_suffix
 from crier.kube.model.addresses import Address, Family, family_of_all, format_quoted_list
+from crier.kube.model.errors import MAX_SHOWN
 from crier.kube.model.pool import Pool
 from crier.ops.text import escape_and_cut
 

@@ -22,6 +22,7 @@ from crier.kube.model.addresses import (
     parse_address,
     parse_valid_addresses,
 )
+from crier.kube.model.errors import MAX_SHOWN
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort, intern_port
 from crier.ops.text import escape_and_cut
 from crier.policy.common_mistakes import explain_useless_annotations
@@ -36,8 +37,6 @@ MAX_LENGTH: Final = 200
 """Limit for the length of the annotation loadBalancerIPs, in characters."""
 MAX_EXTERNAL: Final = 256
 """Number of entries of spec.externalIPs that are read."""
-MAX_SHOWN: Final = 100
-"""Number of characters of a user's text that a message shows."""
 
 
 class RequestError(ValueError):

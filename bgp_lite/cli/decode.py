@@ -17,7 +17,7 @@ from bgp_lite.diagnosis import describe
 from bgp_lite.errors import PeerError
 from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import WELL_KNOWN, Attribute
-from bgp_lite.wire.codec import MAX_EXTENDED, Framer, decode
+from bgp_lite.wire.codec import MARKER, MAX_EXTENDED, Framer, decode
 from bgp_lite.wire.messages import (
     Capabilities,
     Keepalive,
@@ -30,7 +30,6 @@ from bgp_lite.wire.messages import (
 )
 
 BGP_PORT: Final = 179
-_MARKER: Final = b"\xff" * 16
 EPILOG: Final = """\
 FILE is a capture (pcap or pcapng), or a text with messages.  Without FILE, the command reads standard input.
 
@@ -95,7 +94,7 @@ def _line(message: dict[str, Any]) -> str:
 def _from_text(file: io.BufferedReader, *, has_name: bool) -> Iterator[dict[str, Any]]:
     def decode(data: bytes) -> list[dict[str, Any]]:
         # Bytes that do not begin with BGP's marker may be a whole packet, with its IP and TCP headers.
-        segment = None if data.startswith(_MARKER) else pcap.find_datagram(data, pcap.TCP)
+        segment = None if data.startswith(MARKER) else pcap.find_datagram(data, pcap.TCP)
         return list(messages(segment.payload if segment else data))
 
     def is_whole(data: bytes) -> bool:

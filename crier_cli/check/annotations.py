@@ -26,7 +26,7 @@ from crier.kube.model.pool import Pool
 from crier.ops.text import escape_and_cut, find_unsubstituted_variable
 from crier.policy.common_mistakes import guess_intended_annotation
 from crier_cli.check.documents import Fields
-from crier_cli.check.without_effect import Remark, get_mapping
+from crier_cli.check.without_effect import MIN_SIMILARITY, Remark, get_mapping
 
 _ANNOTATIONS: Final = "metadata.annotations"
 _PLACES: Final = (
@@ -37,8 +37,6 @@ _PLACES: Final = (
 )
 """The fields in which users put annotations, rightly or by mistake."""
 _PREFIX: Final = "crier.dev"
-_MIN_SIMILARITY: Final = 0.8
-"""How similar a wrong name must be to a right one (difflib's ratio) to count as its misspelling."""
 _NODE_NAME: Final = re.compile(r"[a-z0-9]([-.a-z0-9]*[a-z0-9])?")
 _VALUE_TESTS: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
     names.NODE_ANNOTATION: (_NODE_NAME.fullmatch, "the name of one node"),
@@ -102,7 +100,7 @@ def _check_spelling(kind: str, key: str) -> tuple[str, str] | None:
     if prefix == _PREFIX and kind in names.BOOKKEEPING_KINDS:
         return None
     is_crier = prefix.startswith("crier.") or difflib.get_close_matches(
-        prefix, [_PREFIX], cutoff=_MIN_SIMILARITY
+        prefix, [_PREFIX], cutoff=MIN_SIMILARITY
     )
     # `meant` is the valid annotation that the user has probably meant.  Under a prefix like Crier's, a loose
     # match is enough.  Under one like MetalLB's (`is_for_us`), the name must be very similar.
@@ -110,7 +108,7 @@ def _check_spelling(kind: str, key: str) -> tuple[str, str] | None:
     if is_crier:
         meant = guess_intended_annotation(key)
     elif names.is_for_us(key):
-        meant = guess_intended_annotation(key, _MIN_SIMILARITY)
+        meant = guess_intended_annotation(key, MIN_SIMILARITY)
     # The name is right, but lacks its prefix.
     if not prefix and (bare := names.BY_LOWER_CASE.get(name)) and names.ON_ANY_KIND[bare].kind == kind:
         meant = bare

@@ -25,7 +25,7 @@ _FIELDS: Final = (
     "loadBalancerSourceRanges",
 )
 """The fields of a Service's spec that concern a load balancer."""
-_MIN_SIMILARITY: Final = 0.8
+MIN_SIMILARITY: Final = 0.8
 """How similar a wrong name must be to a right one (difflib's ratio) to count as its misspelling."""
 
 
@@ -62,10 +62,10 @@ def find_misspelled_type(document: Fields, checked: Iterable[Resource]) -> Itera
     (kind, line), (version, _) = given.get("kind", ("", 0)), given.get("apiversion", ("", 0))
     kinds = {resource.kind.lower(): resource for resource in checked}
     group = version.partition("/")[0].lower()
-    for similar in difflib.get_close_matches(kind.lower(), kinds, n=1, cutoff=_MIN_SIMILARITY):
+    for similar in difflib.get_close_matches(kind.lower(), kinds, n=1, cutoff=MIN_SIMILARITY):
         meant = kinds[similar]
         # Warn only if the object has no real API group, or one like the expected group.
-        if "." not in group or difflib.get_close_matches(group, [meant.group], cutoff=_MIN_SIMILARITY):
+        if "." not in group or difflib.get_close_matches(group, [meant.group], cutoff=MIN_SIMILARITY):
             shown = escape_and_cut(f"{version} {kind}".strip())
             cause = f"{shown} is not checked: its kind or apiVersion is wrong"
             yield Remark(line, cause, f"write apiVersion: {meant.api_version} and kind: {meant.kind}")
