@@ -19,16 +19,12 @@ KEY: Final = "announcedInterfacesToExclude"
 _MAX_FILE: Final = 1 << 20
 
 
-def read_patterns(file: Path) -> list[str]:
+def read_patterns_in_child(file: Path) -> list[str]:
     """Return the regular expressions in the file; [] if it does not exist.
 
-    Raises SettingsError, which names the file, if the file or an expression is invalid.
+    A child process parses the file, so that PyYAML takes no memory here.  Raises SettingsError, which names
+    the file, if the file or an expression is invalid.
     """
-    return _parse(file, text) if (text := _read(file)) else []
-
-
-def read_patterns_in_child(file: Path) -> list[str]:
-    """Do the same as `read_patterns` in a child process, so that PyYAML takes no memory here."""
     result = _parse_in_child(file, text) if (text := _read(file)) else []
     if isinstance(result, str):
         raise SettingsError(result)

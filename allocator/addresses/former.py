@@ -50,11 +50,6 @@ class FormerAddresses:
         self.timers = ServiceTimers()
         """The times at which a Service loses addresses, or its reservation ends."""
 
-    @property
-    def kept(self) -> Collection[str]:
-        """The Services that keep their addresses for the grace period, although no pool contains them."""
-        return self._keep_until.keys()
-
     def take_expired(self, now: float) -> set[str]:
         """End the reservations that have expired.  Return the Services of all timers that have ended."""
         due = set(self.timers.take_expired(now))

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlencode
 
 import msgspec
@@ -61,8 +61,6 @@ MAX_EVENTS: Final = 32 * 1024 * 1024
 """Bytes of Events after which no more are read.  Any user can create Events of a MiB that name Crier as
 source.
 """
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)

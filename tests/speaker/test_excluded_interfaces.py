@@ -12,7 +12,7 @@ import pytest
 
 from crier.ops.settings.flags import SettingsError
 from speaker.dataplane.main import read_excluded
-from speaker.excluded_interfaces import read_patterns, read_patterns_in_child
+from speaker.excluded_interfaces import read_patterns_in_child
 from tests.tools.extended import extended
 
 NAMES = ("docker0", "cbr0", "eth0", "cali123", "lxc1", "tunl0")
@@ -87,7 +87,7 @@ def test_an_invalid_file_is_one_line_that_names_the_field(tmp_path: Path, text: 
     file = tmp_path / "excludel2.yaml"
     file.write_text(text)
     with pytest.raises(SettingsError) as caught:
-        read_patterns(file)
+        read_patterns_in_child(file)
     assert str(caught.value).startswith(f"{file}: ")
     assert why in str(caught.value)
     assert "\n" not in str(caught.value)

@@ -102,7 +102,7 @@ class ObservedTransport(WrappedTransport):
 class PodFailover:
     """Watches the speakers' reports, and changes the readiness of pods."""
 
-    def __init__(self, api: Api, settings: Settings, *, clock: Callable[[], float] = unix_time) -> None:
+    def __init__(self, api: Api, settings: Settings) -> None:
         self.handled: dict[str, int] = {}
         """Nodes whose pods are unready because of their reported failure, and the number of pods that this
         controller has changed."""
@@ -115,10 +115,9 @@ class PodFailover:
             "Pods that the controller made unready because their node failed, or ready again.",
             ("ready",),
         )
-        self._transport = ObservedTransport(api.transport, clock)
+        self._transport = ObservedTransport(api.transport, unix_time)
         self._api = Api(self._transport)
         self._settings = settings
-        self._clock = clock
         self._recorder = Recorder(self._api, COMPONENT)
         self._reports = Mirror(NodeReport.decode)
         self._nodes = Mirror(Node.decode)
@@ -222,7 +221,7 @@ class PodFailover:
         )
 
     def _decide(self) -> Decision:
-        return decide(self._evidence(), self._settings.max_nodes_down, self._clock())
+        return decide(self._evidence(), self._settings.max_nodes_down, unix_time())
 
     async def _apply_decisions(self, leadership: Leadership) -> None:
         """Carry out the decisions, one node at a time.  Never returns."""
@@ -247,7 +246,7 @@ class PodFailover:
                 elif decision.make_ready:
                     await self._make_ready(decision.make_ready[0])
                 else:
-                    await self._wakeup.wait(trio.current_time() + decision.again_at - self._clock())
+                    await self._wakeup.wait(trio.current_time() + decision.again_at - unix_time())
                 failures = 0
             except ApiError as problem:
                 failures += 1
@@ -268,7 +267,7 @@ class PodFailover:
 
     async def _make_unready(self, node: str, leadership: Leadership) -> None:
         """Make the pods of a node unready.  Raises ApiError."""
-        started = self._clock()
+        started = unix_time()
         self._transport.close()  # an idle connection may lead to an API server on the dead node
         pods = await self._list_pods(node, cached=True)
         own_namespace_pods = {pod.pod for pod in pods if pod.namespace == self._settings.namespace}
@@ -289,7 +288,7 @@ class PodFailover:
         if changed or refused:
             text = f"most speakers report that the node is down: took {changed} pods out of all Services"
             self._record(node, "Warning", "NodeDown", text + _describe_refusals(refused))
-        seconds = round(self._clock() - started, 3)
+        seconds = round(unix_time() - started, 3)
         log.info("pods_unready", node=node, pods=changed, refused=refused, seconds=seconds)
 
     async def _make_ready(self, node: str) -> None:
@@ -345,7 +344,7 @@ class PodFailover:
         queue = deque(pods)
 
         async def write() -> None:
-            work = partial(write_conditions, self._api, queue, ready=ready, now=self._clock())
+            work = partial(write_conditions, self._api, queue, ready=ready, now=unix_time())
             written = await self._api.in_thread(work)
             total.changed += written.changed
             total.refused.update(written.refused)

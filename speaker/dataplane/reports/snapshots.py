@@ -17,7 +17,6 @@ import msgspec
 import trio
 
 from crier.net.packets import ip_to_bytes
-from crier.ops import logs
 from crier.ops.containment import Boundary
 from memberlist import Statistics
 from speaker.dataplane.bfd import Sessions
@@ -57,8 +56,6 @@ from speaker.ipc.messages import (
     encode_vip_status,
 )
 from speaker.ipc.sorted_vips import is_worth_sending_changes
-
-log = logs.get(__name__)
 
 HEALTH_INTERVAL: Final = 2.0
 COUNTERS_EVERY: Final = 3
