@@ -1,4 +1,4 @@
-"""Mistakes in address pools, advertisements and Services, which the command `crier` must diagnose.
+"""Mistakes in pools, advertisements, Services and Nodes, which the command `crier` must diagnose.
 
 `tests/e2e/long/faults.py` injects each `Fault` into a lab cluster, matches the output of `crier` against the
 regular expressions `cause` and `remedy`, and repairs the fault.  The repair usually runs the command that
@@ -12,6 +12,7 @@ from typing import Final
 
 from crier.kube.model.node import EXCLUDE_LABEL
 from lab.faults.fault import Fault
+from lab.faults.stage import Stage
 from lab.faults.steps import (
     NEW_SERVICE,
     annotate,
@@ -30,6 +31,8 @@ from lab.faults.steps import (
     send_to_port,
     serve_on,
 )
+from lab.node.kubelet import node_status
+from lab.rest import Object
 
 LAN: Final = "l2advertisement/lan"
 POOL: Final = "pool/lan"
@@ -38,6 +41,15 @@ RANGE6: Final = "fd00:c71e:7::200-fd00:c71e:7::250"
 IPS: Final = "metallb.io/loadBalancerIPs"
 POOL_NAME: Final = "metallb.io/address-pool"
 SHARED: Final = "metallb.io/allow-shared-ip"
+
+
+def add_old_node(stage: Stage) -> None:
+    """Create the Node that remains when the kubelet of a machine starts with another name."""
+    host = stage.lan.nodes["node-3"]
+    stage.create("node", {"metadata": {"name": "db-3"}, "spec": {}})
+    status: Object = node_status(host, ready=False)
+    stage.api.merge(stage.path("node/db-3") + "/status", {"status": status})
+
 
 FAULTS: Final = (
     Fault(
@@ -354,5 +366,15 @@ FAULTS: Final = (
         ),
         simulated="a packet filter on the nodes does what a CNI plugin would do",
         cleanup=(delete("networkpolicy/only-pods"),),
+    ),
+    Fault(
+        name="renamed-node",
+        description="a machine was renamed, and its old Node remains",
+        cause=r"db-3 has the address 172\.30\.0\.13 of node-3",
+        remedy=r"delete it: kubectl delete node db-3",
+        inject=(add_old_node,),
+        repair=(run_suggested_command(),),
+        cleanup=(delete("node/db-3"),),
+        causes_outage=False,
     ),
 )  # fmt: skip

@@ -21,7 +21,6 @@ from lab.faults.stage import Stage
 from lab.faults.steps import (
     NEW_SERVICE,
     create_service,
-    delete,
     delete_service,
     drop_frames,
     forward_all_frames,
@@ -33,7 +32,6 @@ from lab.faults.steps import (
 )
 from lab.illnesses import Illness
 from lab.node.kubelet import CONTROLLER_POD, backend_pod, node_status, speaker_pod
-from lab.rest import Object
 
 OTHER_PORT: Final = [{"name": "http", "port": 81, "targetPort": 8080}]
 SECONDS_AHEAD: Final = 300
@@ -141,14 +139,6 @@ def set_disk_pressure(stage: Stage, *, full: bool) -> None:
         "conditions": [{"type": "Ready", "status": str(not full)}],
     }
     stage.api.merge(stage.path(f"pod/{backend_pod('node-2')}") + "/status", {"status": pod})
-
-
-def add_old_node(stage: Stage) -> None:
-    """Create the Node that remains when the kubelet of a machine starts with another name."""
-    host = stage.lan.nodes["node-3"]
-    stage.create("node", {"metadata": {"name": "db-3"}, "spec": {}})
-    status: Object = node_status(host, ready=False)
-    stage.api.merge(stage.path("node/db-3") + "/status", {"status": status})
 
 
 async def end_controller(stage: Stage) -> None:
@@ -312,16 +302,6 @@ FAULTS: Final = (
         repair=(lambda stage: set_disk_pressure(stage, full=False),),
         cleanup=(restore("endpoints/web-ipv4"),),
         simulated="the Node's condition and the evicted pod, as the kubelet reports them",
-    ),
-    Fault(
-        name="renamed-node",
-        description="a machine was renamed, and its old Node remains",
-        cause=r"db-3 has the address 172\.30\.0\.13 of node-3",
-        remedy=r"delete it: kubectl delete node db-3",
-        inject=(add_old_node,),
-        repair=(run_suggested_command(),),
-        cleanup=(delete("node/db-3"),),
-        causes_outage=False,
     ),
     Fault(
         name="no-controller",

@@ -45,7 +45,8 @@ END: Final = 60.0
 """Longest time in seconds until a fault has ended after the remedy."""
 SERVICES: Final = ("web", "voice", "web6")
 LAN_FAULTS: Final = (*configuration.FAULTS, *network.FAULTS, *nodes.FAULTS)
-"""Those of the configuration are first: for minutes, no Service gets an address that a node has had."""
+"""Those of the configuration are first, because the others have lasting effects: for minutes, no Service gets
+an address that a node has had, and `crier status` warns of a node that went silent repeatedly."""
 ROUTED_FAULTS: Final = routes.FAULTS
 CHECK_PAUSE: Final = 10.0
 """Seconds between two checks of a healthy cluster."""
