@@ -133,7 +133,9 @@ def read_report(status: int | None, console: str) -> dict[str, Any]:
 def _make_command(kernel: Kernel, disk: Path) -> list[str]:
     if kernel.is_user_mode:
         places = (f"initrd={disk}", f"uml_dir={disk.parent}")
-        return [str(kernel.file), "mem=768M", "con=null", "con0=null,fd:1", *places, *OPTIONS.split()]
+        # Its memory is a file in TMPDIR, or else in /dev/shm, which Docker mounts too small and with noexec.
+        start = ("env", f"TMPDIR={disk.parent}", str(kernel.file))
+        return [*start, "mem=768M", "con=null", "con0=null,fd:1", *places, *OPTIONS.split()]
     accelerator = ("-accel", "kvm", "-cpu", "host") if _has_kvm(kernel) else ("-accel", "tcg")
     return [*make_emulator_command(kernel), *accelerator, "-initrd", str(disk)]
 
