@@ -173,9 +173,25 @@ class Health:
                 *unnoticed,
                 *self._list_disturbances(node),
                 *self.list_event_spans(node, Kind.DRAIN, Kind.REBOOT),
+                *self._list_session_gaps(node),
             )
             longest = max(longest, _measure_longest_gap(unable, begin, end))
         return longest
+
+    def _list_session_gaps(self, node: str) -> list[Span]:
+        """Return the periods after which a node's BGP session returned.
+
+        After repeated failures, the router refuses a session for up to 5 s, and the speaker backs off, too.
+        """
+        changes = sorted(each for each in self._history.session_changes if each.node == node)
+        return [Span(down.at, up.at) for down, up in pairwise(changes) if up.is_up and not down.is_up]
+
+    def list_joint_silences(self, node: str, other: str) -> list[Span]:
+        """Return the periods in which silences of both nodes have followed or overlapped each other."""
+        spans = _merge([*self._silences[node], *self._silences[other]])
+        return [
+            span for span in spans if self.list_silences(node, *span) and self.list_silences(other, *span)
+        ]
 
     def _list_disturbances(self, node: str) -> list[Span]:
         """Return the periods in which a node was unhealthy, or its speaker restarted."""

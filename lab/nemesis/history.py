@@ -184,6 +184,14 @@ class DownReport(NamedTuple):
     node: str
 
 
+class SessionChange(NamedTuple):
+    """The beginning or the end of a node's BGP session, as its speaker has logged it."""
+
+    at: float
+    node: str
+    is_up: bool
+
+
 class ForcedMove(NamedTuple):
     """A speaker's decision that a VIP leaves a node, because test SYNs fail through that node."""
 
@@ -225,5 +233,6 @@ class History:
     vip_states: list[VipState] = field(default_factory=list)
     unexpected_exits: list[UnexpectedExit] = field(default_factory=list)
     down_reports: list[DownReport] = field(default_factory=list)
+    session_changes: list[SessionChange] = field(default_factory=list)
     forced_moves: list[ForcedMove] = field(default_factory=list)
     loads: list[CpuLoad] = field(default_factory=list)

@@ -40,6 +40,7 @@ from lab.nemesis.history import (
     History,
     LostDatagram,
     PodChange,
+    SessionChange,
     UnexpectedExit,
     VipState,
     WrongSource,
@@ -108,8 +109,11 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
     for program in programs:
         _read_records(program.log, history)
     for node in history.network.nodes:
-        history.down_reports += _read_down_reports(cluster.speaker(node).log, node)
-        failures = _read_log(cluster.speaker(node).log, "node_fails_tests")
+        log = cluster.speaker(node).log
+        history.down_reports += _read_down_reports(log, node)
+        for event, is_up in (("bgp_session_up", True), ("bgp_session_down", False)):
+            history.session_changes += (SessionChange(at, node, is_up) for at, _ in _read_log(log, event))
+        failures = _read_log(log, "node_fails_tests")
         history.forced_moves += (
             ForcedMove(at, each["vip"], each["node"]) for at, each in failures if each["to"]
         )

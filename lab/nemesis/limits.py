@@ -11,6 +11,7 @@ which has the flow's conntrack entry.  The speaker loads that program.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from itertools import pairwise
 from typing import Final
 
 from lab.nemesis.events import Kind
@@ -91,6 +92,11 @@ def _has_broken_handshake(flow: Flow, _: Frame, harm: Harm, __: History, ___: He
     last = max((each.at for each in flow.frames if "S" in each.flags and each.at <= harm.at), default=0.0)
     if len(final_nodes) > 1 and harm.at < last + SYN_TIMEOUT + REACTION_TIME:
         return True
+    syn_acks = [
+        each.at for each in flow.frames if "S" in each.flags and not each.to_vip and each.at <= harm.at
+    ]
+    if any(after > before + SYN_TIMEOUT for before, after in pairwise(syn_acks)):
+        return harm.at < last + REACTION_TIME
     later = [each for each in flow.list_requests() if "S" not in each.flags]
     return bool(syns and later) and later[0].at > syns[-1].at + SYN_TIMEOUT
 
@@ -212,6 +218,17 @@ def _misses_between_outages(flow: Flow, request: Frame, harm: Harm, history: His
     )
 
 
+def _follows_joint_outage(_: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    """Return whether the owner has reset a connection of a node that it had given up, as both had failed."""
+    owner = request.receiver
+    return harm.kind is HarmKind.ENDED and any(
+        span.begin + history.network.wait < min(span.end, request.at)
+        and not health.have_reconnected((owner, node), span.begin, request.at)
+        for node in harm.needed_nodes - {owner}
+        for span in health.list_joint_silences(owner, node)
+    )
+
+
 LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]] = {
     "repeat": _is_lost_in_search,
     "no-spare": _has_no_spare,
@@ -224,6 +241,7 @@ LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]
     "shutdown": _leaves_at_shutdown,
     "new-pod": _precedes_kube_proxy,
     "outages": _misses_between_outages,
+    "joint-outage": _follows_joint_outage,
 }
 OUTGOING_FLOW_LIMITS: Final = ("booting", "new-filter", "lost-path")
 """The limits that also apply to flows that pods open.  Such flows need no search, and cannot move."""

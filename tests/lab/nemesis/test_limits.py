@@ -36,6 +36,7 @@ ENTRIES = {
     "shutdown": "A node that shuts down",
     "new-pod": "New connections wait for a second",
     "outages": "Several short outages can end a connection",
+    "joint-outage": "Two nodes that fail in turn",
     "pinned": "You have pinned the VIP",
     "no-candidate": "No other node may take the VIP",
     "second-fault": "Something else fails",
@@ -150,6 +151,38 @@ def test_a_new_connection_may_be_reset_if_its_syns_have_reached_two_nodes(first,
     story.send(9, first, flags="S")
     story.exchange(10, A, flags="S")
     story.exchange(10.1, A)
+    story.reset(at, B)
+    assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(
+    ("last_syn_ack", "at", "found"),
+    [(13, 13, "handshake"), (11, 11, HarmKind.ENDED), (13, 20, HarmKind.ENDED)],
+)
+def test_a_new_connection_may_be_reset_if_its_server_repeats_the_syn_ack_after_3_s(last_syn_ack, at, found):
+    story = Story("TCP")
+    story.exchange(9, A, flags="S")
+    story.answer(9.002, A, "S")
+    story.exchange(9.1, A)
+    story.answer(last_syn_ack, A, "S")
+    story.reset(at, B)
+    assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(
+    ("first", "until", "at", "found"),
+    [
+        (A, 16, 16.7, "joint-outage"),
+        (B, 16, 16.7, HarmKind.ENDED),  # a node knows when the outage is its own
+        (A, 13, 13.7, HarmKind.ENDED),
+        (A, 16, 20, HarmKind.ENDED),
+    ],
+)
+def test_a_node_may_reset_connections_of_another_just_after_both_failed_for_long(first, until, at, found):
+    story = Story("TCP", wait=5)
+    story.exchange(9, A)
+    story.fail(first, 10, 12)
+    story.fail(B, 12, until)
     story.reset(at, B)
     assert story.judge() == [found]
 

@@ -9,7 +9,7 @@ import pytest
 
 from lab.nemesis.events import Kind
 from lab.nemesis.harm import HarmKind
-from lab.nemesis.history import FlowStart, Frame, History, PodChange
+from lab.nemesis.history import FlowStart, Frame, History, PodChange, SessionChange
 from lab.nemesis.network import Network
 from lab.nemesis.verdict import check
 from tests.lab.nemesis.story import PORT, VIP, A, B, C, Story
@@ -53,6 +53,17 @@ def test_a_failover_has_a_deadline_if_a_node_can_take_over(meanwhile, seconds, d
     story.fail(A, 10, 54, Kind.POWER)
     for node in drained:
         story.act(Kind.DRAIN, node, 5, 14)
+    assert list_violations(story.history) == found
+
+
+@pytest.mark.parametrize(
+    ("without_session", "found"), [([B], {HarmKind.LATE_FAILOVER}), ([B, C], set())], ids=["one", "all"]
+)
+def test_only_a_node_with_a_bgp_session_can_take_over(without_session, found):
+    story = run_with_traffic(find_owner=lambda at: A if at < 10 else None if at < 15 else C, bgp=True)
+    story.fail(A, 10, 54, Kind.POWER)
+    for node in without_session:
+        story.history.session_changes += [SessionChange(9, node, False), SessionChange(15, node, True)]
     assert list_violations(story.history) == found
 
 
