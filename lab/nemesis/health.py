@@ -179,7 +179,7 @@ class Health:
         return longest
 
     def _list_session_gaps(self, node: str) -> list[Span]:
-        """Return the periods after which a node's BGP session returned.
+        """Return the periods from the end of a node's BGP session until its next one.
 
         After repeated failures, the router refuses a session for up to 5 s, and the speaker backs off, too.
         """

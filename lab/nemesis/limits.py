@@ -95,8 +95,9 @@ def _has_broken_handshake(flow: Flow, _: Frame, harm: Harm, __: History, ___: He
     syn_acks = [
         each.at for each in flow.frames if "S" in each.flags and not each.to_vip and each.at <= harm.at
     ]
-    if any(after > before + SYN_TIMEOUT for before, after in pairwise(syn_acks)):
-        return harm.at < last + REACTION_TIME
+    has_paused = any(after > before + SYN_TIMEOUT for before, after in pairwise(syn_acks))
+    if has_paused and harm.at < last + REACTION_TIME:
+        return True
     later = [each for each in flow.list_requests() if "S" not in each.flags]
     return bool(syns and later) and later[0].at > syns[-1].at + SYN_TIMEOUT
 
