@@ -33,7 +33,7 @@ Do not uninstall MetalLB, because that deletes your pools.
 
 """
 SECTION_OF_CHECKOUT: Final = re.compile(r"^## Install\n.*?(?=^## )", re.MULTILINE | re.DOTALL)
-LINK_TO_MANUAL: Final = re.compile(r"\[([^\]]+)\]\((?:\.\./)?(docs/[^)]+)\)")
+LINK_TO_PAGE: Final = re.compile(r"\[([^\]]+)\]\((?:\.\./)?([\w/-]+\.md[^)]*)\)")
 
 
 def render_notes(release: Release) -> str:
@@ -65,6 +65,6 @@ def _render_installation(release: Release, chart: str) -> str:
 
 
 def _resolve_links(release: Release, text: str) -> str:
-    """Point the links to the manual at the release's tag.  Without a URL, name the files."""
+    """Point the links to pages of the repository at the release's tag.  Without a URL, name the files."""
     link = rf"[\1]({release.url}/blob/v{release.tag}/\2)" if release.url else r"\1 (`\2`)"
-    return LINK_TO_MANUAL.sub(link, text)
+    return LINK_TO_PAGE.sub(link, text)
