@@ -34,7 +34,7 @@ jobs:
         with:
           fetch-depth: 0 # the updates start from earlier releases
           persist-credentials: false
-      - run: git config --global --add safe.directory "$PWD"
+      - run: git config --system --add safe.directory "$PWD" # not --global: the lab's programs have another HOME
       - uses: mamba-org/setup-micromamba@v3 # for Helm, kustomize, kube-apiserver and other Pythons
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
