@@ -173,19 +173,25 @@ class Tester:
         trial = self._trials[case.key] = self._trials[case.key] or Trial(now)
         trial.add_round(results)
         is_worse = bool(find_better_node(case, results, ANY_GAP))
-        # A Service does not stop the speaker, so the node is at fault even if the VIP has only just moved.
-        may_move = case.node in cases.availability.crashed or self._recent_failures.may_move(case, now)
+        may_move = self._may_move(cases, case, now)
         needs_proof = case.failure is None or (case.is_owner and may_move and not case.failure.successor)
         if not (is_worse and needs_proof) or trial.rounds > MAX_ROUNDS:
             return self._end_trial(case, results, now, is_worse=is_worse)
         if find_better_node(case, trial.totals, LIKELY_GAP):
             self._sweep(cases, case.node, min_rounds=MIN_ROUNDS)
-        duration = self._min_duration + (0 if case.is_lead else LEAD_HEAD_START)
-        has_lasted = trial.rounds >= MIN_ROUNDS and now >= trial.started_at + duration
-        if not has_lasted or not (successor := find_better_node(case, trial.totals, CERTAIN_GAP)):
+        successor = find_better_node(case, trial.totals, CERTAIN_GAP)
+        if not successor or not self._has_outlasted_hiccup(case, trial, now):
             return []
         self._trials[case.key] = None  # the next round repeats the verdict, whose datagram may get lost
         return self._make_verdicts(case, Outcome.FAILS, successor if may_move or not case.is_owner else "")
+
+    def _may_move(self, cases: Cases, case: Case, now: float) -> bool:
+        # A Service does not stop the speaker, so the node is at fault even if the VIP has only just moved.
+        return case.node in cases.availability.crashed or self._recent_failures.may_move(case, now)
+
+    def _has_outlasted_hiccup(self, case: Case, trial: Trial, now: float) -> bool:
+        duration = self._min_duration + (0 if case.is_lead else LEAD_HEAD_START)
+        return trial.rounds >= MIN_ROUNDS and now >= trial.started_at + duration
 
     def _end_trial(self, case: Case, results: Results, now: float, *, is_worse: bool) -> list[NodeVerdict]:
         del self._trials[case.key]
