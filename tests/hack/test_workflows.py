@@ -8,14 +8,10 @@ import subprocess
 import sys
 
 import pytest
-import yaml
 from packaging.version import Version
 
 from tests.docs.blocks import CHECKOUT
-
-
-def read_jobs(workflow):
-    return yaml.safe_load((CHECKOUT / f".github/workflows/{workflow}.yaml").read_text())["jobs"]
+from tests.hack.workflows import read_jobs
 
 
 def test_the_container_has_a_go_that_the_setup_accepts_and_may_fetch_a_newer_one():

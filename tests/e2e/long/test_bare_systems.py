@@ -7,9 +7,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
-import yaml
 
 from tests.hack.releasing import NUMBER, commit_release
+from tests.hack.workflows import read_jobs
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(3600)]
 
@@ -25,7 +25,7 @@ def test_the_demo_and_the_tests_pass_on_debian_12(checkout: Path) -> None:
 
 
 def test_the_release_needs_only_what_its_workflow_installs(checkout: Path) -> None:
-    job = yaml.safe_load((checkout / ".github/workflows/release.yaml").read_text())["jobs"]["build"]
+    job = read_jobs("release")["build"]
     installation, _safe_directory, build = (step["run"] for step in job["steps"] if "run" in step)
     packages = installation.partition("--no-install-recommends")[2].split()
     suite = job["container"].removeprefix("debian:")
