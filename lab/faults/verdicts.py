@@ -50,8 +50,8 @@ def check_harmless_inbound(why: Object, topology: Topology, served: Served) -> I
     _, _, left_open = conclusion.partition(f"Not tested without {REACH_APPLICATION}: ")
     has_conntrack = topology.platform.plugin == "netfilter"
     if "after the handshake" in left_open and not topology.port_fault:
-        # The client reaches a special pool through its gateway, and then no flow vouches for it.
-        if has_conntrack and "TCP" in served.local and not topology.pool:
+        # Other clients' flows prove nothing for a routed client.
+        if has_conntrack and "TCP" in served.local and not topology.is_client_routed:
             yield f"clients have completed connections, but: {conclusion}"
         # With conntrack, the clients' own flows must show a firewall that passes only handshakes.
         if verdict == "works" and "TCP" not in served.local and not has_conntrack:

@@ -96,6 +96,11 @@ class Topology:
         ignores_arp = self.pool == "unnumbered" and self.router_rp_filter == 1
         return is_symmetric and is_plain and not has_fault and not ignores_arp
 
+    @property
+    def is_client_routed(self) -> bool:
+        """True if the client on the LAN reaches the Services through its gateway."""
+        return self.platform.bgp or bool(self.pool)
+
     def __str__(self) -> str:
         values = self.platform._asdict() | {each.name: getattr(self, each.name) for each in fields(self)[1:]}
         return " ".join(f"{name}={value}" for name, value in values.items() if value)
