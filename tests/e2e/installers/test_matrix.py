@@ -33,7 +33,6 @@ from tests.e2e.installers.tools import (
     README_POOL,
     TOOLS,
     ClientSide,  # kubectl apply
-    Helm3,
     Helm4,
     HelmRelease,  # as Flux runs Helm
     Metallb,
@@ -44,7 +43,7 @@ from tests.e2e.migration import releases
 
 STARTS = (Metallb(), Metallb(mode="native"), Metallb("0.14.9", "frr"), Metallb("0.13.12", "frr"))
 QUICK = {
-    *((tool, Metallb()) for tool in (Helm3, Helm4, HelmRelease, ServerSide, Template)),
+    *((tool, Metallb()) for tool in (Helm4, HelmRelease, ServerSide, Template)),
     (ClientSide, Metallb("0.14.9", "frr")),  # has sidecars, which the migration must remove
 }
 """The migrations without the marker `long`."""

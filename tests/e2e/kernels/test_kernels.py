@@ -65,10 +65,9 @@ def check(report):
     "debian_kernel",
     [
         debian.OLDEST,
-        debian.NEWEST,
         *(
             pytest.param(name, marks=pytest.mark.long)
-            for name in (*debian.LONG_TERM, "6.1-arm64", "6.12-arm64")
+            for name in (*debian.LONG_TERM, debian.NEWEST, "6.1-arm64", "6.12-arm64")
         ),
     ],
     indirect=True,
