@@ -21,9 +21,8 @@ from speaker import node_shutdown
         (True, "works", True, "absent", True),
     ],
 )
-@pytest.mark.usefixtures("autojump_clock")
 async def test_a_reboot_ends_a_program_that_has_run(
-    monkeypatch, had_kubelet, kubelet, had_proxy, proxy, is_reboot
+    autojump_clock, monkeypatch, had_kubelet, kubelet, had_proxy, proxy, is_reboot
 ):
     async def connect(host, *_):
         return None if had_kubelet and host == "::1" else ConnectionRefusedError()

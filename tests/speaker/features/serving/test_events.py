@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from unittest.mock import AsyncMock, Mock
 
-import pytest
 import trio
 
 from speaker.features.serving import feature
@@ -12,8 +11,7 @@ from speaker.ipc.verdicts import NodeVerdict, Outcome
 from tests.speaker.features.serving.world import World
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_service_with_two_addresses_gets_one_event(monkeypatch):
+async def test_a_service_with_two_addresses_gets_one_event(autojump_clock, monkeypatch):
     addresses = ["192.0.2.1", "2001:db8::1"]
     plane = World().add("web", ips=addresses).planes["n1"]
     verdicts = [NodeVerdict(each, "n0", Outcome.FAILS, "n1", 60, "n2") for each in addresses]
