@@ -73,6 +73,7 @@ def routes(monkeypatch) -> dict:
     return found
 
 
+@pytest.mark.variants
 @with_seeds(1)
 @pytest.mark.parametrize(("entry", "point"), CASES)
 async def test_a_bug_in_a_feature_costs_only_that_feature(routes, caplog, entry, point):

@@ -19,6 +19,7 @@ sys.exit(main())
 """
 
 
+@pytest.mark.variants
 @pytest.mark.parametrize(
     "moment",
     ["interrupt()", "Finalizer()", "type('A', (), {'a': Descriptor()})", "atexit.register(interrupt)"],

@@ -64,6 +64,7 @@ def laptop(tmp_path):
     return Laptop(tmp_path)
 
 
+@pytest.mark.variants
 @pytest.mark.parametrize(
     "download",
     [

@@ -399,6 +399,7 @@ def test_a_member_that_returns_by_tcp_during_an_isolation_is_reachable_afterward
     assert simulation.run_until(lambda: all_agree(simulation), limit=4.0)
 
 
+@pytest.mark.variants
 @for_each_seed
 @pytest.mark.parametrize("tenths", range(35, 85, 5))
 def test_a_returning_member_does_not_make_others_unreachable(seed: int, tenths: int) -> None:

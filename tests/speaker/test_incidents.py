@@ -14,6 +14,7 @@ import pytest
 from crier.ops.hold_down import FIRST_HOLD
 from tests.speaker.incidents import LOCAL, ONE_POD, PLAIN, PREFERRED, VIPS, Incidents
 from tests.speaker.speaker_simulation import HICCUP_TIME
+from tests.tools.extended import extended
 
 FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 SEEDS = range(FIRST, FIRST + int(os.environ.get("CRIER_SEEDS", "2")))
@@ -24,7 +25,7 @@ WAIT = HICCUP_TIME + 0.45
 
 clusters = pytest.mark.parametrize(
     ("nodes", "lacking"),
-    [(2, ()), (3, ()), (2, ALL_NODES), (3, ALL_NODES)],
+    [(2, ()), extended(3, ()), (2, ALL_NODES), extended(3, ALL_NODES)],
     ids=["two", "three", "two without persistence", "three without persistence"],
 )
 

@@ -149,6 +149,7 @@ class FormsInMetadata(Delegate):
         return node.meta == b"both"
 
 
+@pytest.mark.variants
 @pytest.mark.parametrize("old_key", [KEY_0_13, KEY_0_16_1, KEY_0_16_2], ids=["0.13", "0.16.1", "0.16.2"])
 @pytest.mark.parametrize("watch", [False, True], ids=["Go", "Crier"])
 async def test_old_and_new_members_communicate_in_each_mixture(old_key: bytes, watch: bool) -> None:

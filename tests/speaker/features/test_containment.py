@@ -58,6 +58,7 @@ async def read_failures(speaker) -> list[dict]:
     return (await read_status(speaker, "?connections=now"))["failures"]
 
 
+@pytest.mark.variants
 @with_seeds(1)
 @pytest.mark.parametrize(("entry", "point"), CASES)
 async def test_a_bug_in_a_feature_costs_only_that_feature(cluster, monkeypatch, caplog, entry, point):

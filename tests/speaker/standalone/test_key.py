@@ -56,6 +56,7 @@ async def test_the_whole_secret_counts(start: bytes) -> None:
         await join_and_ping(current_keyring(start + b"one"), current_keyring(start + b"two"))
 
 
+@pytest.mark.variants
 @pytest.mark.parametrize(
     ("theirs", "ours"),
     [(b"horse\n",) * 2, (COMMENT + LONG,) * 2, (bytes(range(200, 232)),) * 2, (LONG, LONG + b"\r\n")],

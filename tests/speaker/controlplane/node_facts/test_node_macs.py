@@ -41,6 +41,7 @@ def speaker():
         yield own
 
 
+@pytest.mark.variants
 @pytest.mark.netns
 @pytest.mark.parametrize("internal_ip", ["192.0.2.2", "2001:db8::2", "198.51.100.2"])
 def test_a_node_is_recognized_on_any_of_its_networks(speaker, internal_ip):
