@@ -228,10 +228,16 @@ def attach(sock: socket.socket, program: bytes) -> None:
     )
 
 
-def open_socket(interface: str, protocol: int, program: bytes) -> socket.socket:
-    """Open a socket for whole frames that `program` accepts.  Raises OSError."""
-    # With protocol 0 the socket receives nothing before `bind`, when the filter is in place.
-    sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
+def open_unbound_socket() -> socket.socket:
+    """Open a packet socket that receives nothing until `bind` gives it a protocol.  Raises OSError."""
+    return socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
+
+
+def open_socket(
+    interface: str, protocol: int, program: bytes, spare: socket.socket | None = None
+) -> socket.socket:
+    """Open a socket for whole frames that `program` accepts, or reuse `spare`.  Raises OSError."""
+    sock = spare or open_unbound_socket()
     try:
         attach(sock, program)
         # Python binds by name, which can belong to another interface after a rename.  The filter checks the

@@ -2,7 +2,7 @@
 
 A node's kernel forwards connections to a VIP itself (kube-proxy), so they never reach the LAN.  `LanClient`
 sends raw frames instead: an ARP request or neighbor solicitation, and a TCP SYN to the MAC address that
-replied.  The commands `crier verify` and `crier why` use these classes.
+replied.  The serving tests, the tests before a move, `crier verify` and `crier why` use these classes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import trio
 from msgspec import Struct
 
 from bgp_lite.host.addresses import addresses
-from crier.net import arp, bpf, ndp
+from crier.net import arp, bpf, ndp, packet_sockets
 from crier.net.ethernet import BROADCAST, ETH_P_ARP, ETH_P_IP, ETH_P_IPV6, HEADER, MAX_FRAME, BadFrame
 from crier.net.packets import RST, SYN, Segment
 
@@ -130,7 +130,9 @@ class SynSender:
         self._ethertype = ETH_P_IP if source.version == 4 else ETH_P_IPV6
         acknowledged = self._first_sequence + 1, self._first_sequence + _SEQUENCE_NUMBERS
         reply_filter = bpf.replies_to_syns(socket.if_nametoindex(interface), source.version, (acknowledged,))
-        self._socket = bpf.open_socket(interface, self._ethertype, reply_filter)
+        self._socket = packet_sockets.borrow(interface, self._ethertype, reply_filter)
+        self.mac = _read_mac(self._socket)
+        """MAC address of this machine."""
 
     async def send(
         self, targets: Iterable[Syn], own_mac: bytes, timeout: float, ttl: int = USUAL_TTL
@@ -179,7 +181,7 @@ class SynSender:
         return replies
 
     def close(self) -> None:
-        _close_in_background(self._socket)
+        packet_sockets.give_back(self._socket)
 
 
 @contextmanager
@@ -236,18 +238,20 @@ class AddressQuery:
     def __init__(self, interface: str, address: IPv4Address | IPv6Address) -> None:
         """Open the socket.  Raises OSError, for example if the interface has no address of this family."""
         self._address = address
-        self.mac = hardware_address(interface)
-        """MAC address of this machine."""
         source = own_address(interface, address)
         index, target = socket.if_nametoindex(interface), address.packed
         last = int.from_bytes(target[-4:], "big")  # the socket filters take ranges of the last 32 bits
         if isinstance(address, IPv4Address):
+            protocol, reply_filter = ETH_P_ARP, bpf.arp(index, ((last, last),))
+        else:
+            protocol, reply_filter = ETH_P_IPV6, bpf.neighbour_discovery(index, ((last, last),))
+        self._socket = packet_sockets.borrow(interface, protocol, reply_filter)
+        self.mac = _read_mac(self._socket)
+        """MAC address of this machine."""
+        if isinstance(address, IPv4Address):
             self._query = arp.unicast_request(self.mac, source.packed, target, BROADCAST)
-            self._socket = bpf.open_socket(interface, ETH_P_ARP, bpf.arp(index, ((last, last),)))
         else:
             self._query = ndp.solicit(self.mac, source.packed, target)
-            reply_filter = bpf.neighbour_discovery(index, ((last, last),))
-            self._socket = bpf.open_socket(interface, ETH_P_IPV6, reply_filter)
 
     def send(self) -> None:
         self._socket.send(self._query)
@@ -265,7 +269,7 @@ class AddressQuery:
                 return mac
 
     def close(self) -> None:
-        _close_in_background(self._socket)
+        packet_sockets.give_back(self._socket)
 
 
 async def receive(sock: socket.socket) -> bytes:
@@ -278,17 +282,17 @@ async def receive(sock: socket.socket) -> bytes:
 
 def hardware_address(interface: str) -> bytes:
     """Return the MAC address of an interface.  Raises OSError, also without the right to send frames."""
-    sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
+    sock = bpf.open_unbound_socket()
     try:
         sock.bind((interface, 0))
-        return bytes(sock.getsockname()[4])
+        return _read_mac(sock)
     finally:
-        _close_in_background(sock)
+        packet_sockets.give_back(sock)
 
 
-def _close_in_background(sock: socket.socket) -> None:
-    """Close a packet socket in a thread, because the kernel waits some 20 ms for an RCU grace period."""
-    trio.lowlevel.start_thread_soon(sock.close, lambda _: None)
+def _read_mac(sock: socket.socket) -> bytes:
+    """Return the MAC address of the interface to which a packet socket is bound."""
+    return bytes(sock.getsockname()[4])
 
 
 def own_address(interface: str, target: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:

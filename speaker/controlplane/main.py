@@ -16,6 +16,7 @@ import trio
 
 from crier.kube.client import Api
 from crier.kube.transport import NoCluster
+from crier.net import packet_sockets
 from crier.ops import capabilities, heap, logs
 from crier.ops.capabilities import Capability
 from crier.ops.gc_tuning import freeze_after_slow_collections
@@ -81,6 +82,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGQUIT, signal.SIG_IGN)
     freeze_after_slow_collections()  # so that the garbage collector skips the many copies of API objects
+    packet_sockets.keep_spares()
     failed = False
     try:
         trio.run(run, settings, settings.dataplane_fd)

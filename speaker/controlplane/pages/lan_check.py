@@ -36,7 +36,6 @@ from crier.net.lan_client import (
     AddressQuery,
     Syn,
     SynSender,
-    hardware_address,
     own_address,
 )
 from crier.net.neighbors import read_neighbor
@@ -197,7 +196,7 @@ async def connect(
         macs = await _find_macs(interface, set(hops.values()))
         sent = [target for target, hop in hops.items() if hop in macs] * syns
         destinations = [Syn(macs[hops[target]], vip.packed, target.port) for target in sent]
-        replies = await sender.send(destinations, hardware_address(interface), timeout, ttl)
+        replies = await sender.send(destinations, sender.mac, timeout, ttl)
         # `place` is the index of the SYN in `destinations`, and so in `sent`.
         outcomes = Counter((sent[reply.place], reply.accepted) for reply in replies)
         return [

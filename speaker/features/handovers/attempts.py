@@ -17,7 +17,7 @@ from functools import cache
 from ipaddress import ip_address
 from typing import Final
 
-from crier.net import bpf, conntrack
+from crier.net import bpf, conntrack, packet_sockets
 from crier.net.conntrack import FlowTuple
 from crier.net.ethernet import ETH_P_IP, ETH_P_IPV6, HEADER
 from crier.net.netlink import BadNetlink
@@ -48,7 +48,7 @@ class AttemptSampler:
             for name in names:
                 blocks.setdefault((name, address.version), set()).add(bpf.block(address.packed))
         for key in self._sockets.keys() - blocks.keys():
-            self._sockets.pop(key).close()
+            packet_sockets.give_back(self._sockets.pop(key))
             del self._filters[key]
         for key, wanted in blocks.items():
             if (ranges := bpf.ranges(wanted)) != self._filters.get(key):
@@ -60,7 +60,7 @@ class AttemptSampler:
         if sock := self._sockets.get((interface, version)):
             bpf.attach(sock, program)
         else:
-            sock = bpf.open_socket(interface, ETH_P_IP if version == 4 else ETH_P_IPV6, program)
+            sock = packet_sockets.borrow(interface, ETH_P_IP if version == 4 else ETH_P_IPV6, program)
             self._sockets[interface, version] = sock
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_SIZE)
         self._filters[interface, version] = ranges
