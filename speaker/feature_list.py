@@ -117,7 +117,7 @@ SERVING: Final = FeatureEntry(
     "serving.feature:ServingTests",
     # Even without `--serving-tests`, it passes orders on to a node that has lost the API server.
     is_configured=lambda situation: situation.settings.membership,
-    safe_state="this speaker tests no other node, and its verdicts expire",
+    safe_state="this speaker tests no other node, and asks for no test; its verdicts expire",
 )
 SYMMETRIC_ROUTING: Final = FeatureEntry(
     "symmetric routing",

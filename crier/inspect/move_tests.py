@@ -67,6 +67,10 @@ class Tally(NamedTuple):
         return Tally(self.tries + other.tries, self.failures + other.failures)
 
     @property
+    def successes(self) -> int:
+        return self.tries - self.failures
+
+    @property
     def failure_rate(self) -> float:
         return self.failures / self.tries if self.tries else 0.0
 

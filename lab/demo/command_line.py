@@ -259,6 +259,7 @@ def _refuse_flags_of_root(options: argparse.Namespace) -> None:
     for flag, is_given, purpose in (
         ("--balance", options.balance, "load the BPF program"),
         (f"--scenario {EGRESS}", EGRESS in (options.scenario or ()), "load the BPF program"),
+        (f"--scenario {NO_FORWARDING}", NO_FORWARDING in (options.scenario or ()), "load the BPF program"),
         ("--keep", options.keep, "keep namespaces that you can enter"),
         ("--remove", options.remove, "see a kept LAN"),
         ("--bgp", options.bgp, "run the router"),

@@ -52,6 +52,7 @@ from speaker.ipc.messages import (
     BfdStatuses,
     DataPlaneEvent,
     DataPlaneHealth,
+    FailingPorts,
     Hello,
     MemberPinged,
     Members,
@@ -145,6 +146,7 @@ class ControlPlane:
             send_test_syns=partial(send_test_syns, dataplane, balance=settings.balance),
             connect_half_open=partial(connect_half_open, api),
             find_persistent_peers=self._find_persistent_peers,
+            count_client_syns=lambda ports: self.features.count_client_syns(ports),  # noqa: PLW0108
             send=link.send,
             record_event=self._record_event,
             count_api_error=self.metrics.api_errors.add,
@@ -283,8 +285,13 @@ class ControlPlane:
                     self.reporter.handle_event(message)
                 case MemberPinged():
                     self.documents.pings.handle(message)
+                case FailingPorts():
+                    self._handle_failing_ports(message)
                 case _:
                     self._handle_state(message)
+
+    def _handle_failing_ports(self, failing: FailingPorts) -> None:
+        self.features.notify(lambda feature: feature.handle_failing_ports(failing))
 
     def _handle_state(self, message: _StateReport) -> None:
         """Store a report of the data plane, and react to it."""

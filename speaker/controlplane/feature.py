@@ -11,14 +11,14 @@ cluster's objects at one moment.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import trio
 
 from crier.election.cluster_state import ClusterView
 from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import Verdict
+from crier.inspect.move_tests import Tally, Verdict
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.model.bgppeer import BgpPeerObject
@@ -31,7 +31,7 @@ from crier.ops.metrics import Family
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status.events import Event
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import ControlPlaneMessage
+from speaker.ipc.messages import ControlPlaneMessage, FailingPorts, TcpPort
 from speaker.settings import Settings
 
 T_co = TypeVar("T_co", covariant=True)
@@ -121,6 +121,8 @@ class Context(NamedTuple):
     """Does the same through this node's own kernel."""
     find_persistent_peers: Callable[[], frozenset[str]]
     """Returns the nodes that would forward a moved VIP's open connections back to this node."""
+    count_client_syns: Callable[[Collection[TcpPort]], Mapping[TcpPort, Tally]]
+    """Asks the features with `Feature.count_client_syns`."""
     send: Callable[[ControlPlaneMessage], None]
     """Sends a message to the data plane."""
     record_event: Callable[[Event], None]
@@ -161,6 +163,9 @@ class Feature:
     def handle_node_leases(self) -> None:
         """React to a change of the speakers' Leases."""
 
+    def handle_failing_ports(self, failing: FailingPorts) -> None:
+        """React to a peer's request for a test."""
+
     # ------------------------------------------------------------------------------------------------ queries
 
     def find_pool_resolver(self) -> ResolvePools | None:
@@ -181,6 +186,13 @@ class Feature:
     def find_persistent_peers(self) -> frozenset[str]:
         """Return the nodes that would forward the open connections of a VIP back to this node."""
         return frozenset()
+
+    def count_client_syns(self, ports: Collection[TcpPort]) -> Mapping[TcpPort, Tally]:  # noqa: ARG002
+        """Return the SYNs that this node has served since it watches each port, and those not accepted yet.
+
+        Only these ports are watched from now on.  Pass the same object while they do not change.
+        """
+        return {}
 
     def list_metrics(self) -> Iterable[Family]:
         """Return the feature's metrics.  Called for each scrape."""

@@ -7,7 +7,7 @@ moment, and the speaker *plans* its VIPs and routes from each new one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -16,7 +16,7 @@ import trio
 
 from crier.election.cluster_state import ClusterView
 from crier.election.reasons import pools_offer_node_addresses
-from crier.inspect.move_tests import Verdict
+from crier.inspect.move_tests import Tally, Verdict
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.model.pool import Pool, ResolvePools
 from crier.ops.containment import Failures
@@ -26,6 +26,7 @@ from crier.ops.pacing import Wakeup
 from speaker import feature_list
 from speaker.controlplane.feature import Context, Feature, NodeWeights, keep_pools
 from speaker.feature_list import FeatureEntry, Situation
+from speaker.ipc.messages import TcpPort
 
 
 class _Runner(FeatureRunner[Feature]):
@@ -171,6 +172,12 @@ class FeatureSet:
         for runner in self._runners.values():
             peers |= runner.call(lambda feature: feature.find_persistent_peers(), peers)
         return peers
+
+    def count_client_syns(self, ports: Collection[TcpPort]) -> Mapping[TcpPort, Tally]:
+        counts: Mapping[TcpPort, Tally] = {}
+        for runner in self._runners.values():
+            counts = counts or runner.call(lambda feature: feature.count_client_syns(ports), counts)
+        return counts
 
     def list_metrics(self) -> Iterator[Family]:
         for runner in self._runners.values():

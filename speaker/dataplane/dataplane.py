@@ -69,9 +69,11 @@ from speaker.dataplane.precise_wakeup import PreciseWakeup
 from speaker.dataplane.reports.snapshots import StatusReports
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.messages import (
+    AskForTests,
     AskLan,
     ConnectionRules,
     DesiredStateChanges,
+    FailingPorts,
     KubeProxyState,
     LazyControlPlaneMessage,
     LazyDesiredState,
@@ -184,6 +186,8 @@ class DataPlane:
                 self._perform(self.core.set_bid(bid, trio.current_time()))
             case PublishVerdicts(verdicts):
                 await self._perform_in_batches(self.core.publish_verdicts(verdicts, trio.current_time))
+            case AskForTests():
+                self._perform(self.core.peer_protocol.ask_for_tests(message))
             case PeersWithoutPath(nodes):
                 self._perform(self.core.set_peers_without_path(nodes))
             case ConnectionRules():  # the state of the BPF program that keeps connections when a VIP moves
@@ -319,9 +323,8 @@ class DataPlane:
                 self.pings.send(target, interface, port, tests_port=tests_port)
             case Command():
                 self._run_command(effect)
-            case Snapshot():
-                # The snapshot is built later, when the control plane can read it.
-                self.reports.outbox.request_snapshot(effect.value)
+            case Snapshot() | FailingPorts():
+                self._tell_controlplane(effect)
             case MarkNodesLost(names):
                 for feature in self._features:
                     feature.handle_nodes_lost(names)
@@ -333,6 +336,12 @@ class DataPlane:
                 self._macs.update(members)
             case _:
                 self._perform_on_lan(effect)
+
+    def _tell_controlplane(self, news: Snapshot | FailingPorts) -> None:
+        if isinstance(news, Snapshot):  # it is built later, when the control plane can read it
+            self.reports.outbox.request_snapshot(news.value)
+        else:
+            self.reports.outbox.add_event(news)
 
     def _start_responding(self, effect: StartResponding) -> None:
         owner_macs = None

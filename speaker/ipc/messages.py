@@ -18,7 +18,7 @@ alive when a VIP moves.
 from __future__ import annotations
 
 import struct
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -303,6 +303,20 @@ class PublishVerdicts(_Message, frozen=True):
     """Makes the data plane obey these verdicts, and pass them on by gossip."""
 
     verdicts: tuple[NodeVerdict, ...]
+
+
+class TcpPort(NamedTuple):
+    """A TCP port of a VIP."""
+
+    address: Annotated[str, msgspec.Meta(max_length=45)]
+    number: Annotated[int, msgspec.Meta(ge=0, le=65535)]
+
+
+class AskForTests(_Message, frozen=True):
+    """Makes the data plane tell some speakers that this node's clients get no SYN-ACK on these ports."""
+
+    speakers: tuple[str, ...]
+    ports: tuple[TcpPort, ...]
 
 
 class AskLan(_Message, frozen=True):
@@ -620,6 +634,13 @@ class PingMember(_Message, frozen=True):
     port: int
 
 
+class FailingPorts(_Message, frozen=True):
+    """A peer's `AskForTests`."""
+
+    node: str
+    ports: tuple[TcpPort, ...]
+
+
 class MemberPinged(_Message, frozen=True):
     """The result of a `PingMember`."""
 
@@ -645,6 +666,7 @@ ControlPlaneMessage: TypeAlias = (
     | PingMember
     | PublishBid
     | PublishVerdicts
+    | AskForTests
 )
 LazyControlPlaneMessage: TypeAlias = (
     LazyDesiredState
@@ -658,6 +680,7 @@ LazyControlPlaneMessage: TypeAlias = (
     | PingMember
     | PublishBid
     | PublishVerdicts
+    | AskForTests
 )
 DataPlaneMessage: TypeAlias = (
     Hello
@@ -669,6 +692,7 @@ DataPlaneMessage: TypeAlias = (
     | DataPlaneHealth
     | DataPlaneEvent
     | MemberPinged
+    | FailingPorts
 )
 EncodedDataPlaneMessage: TypeAlias = DataPlaneMessage | EncodedVipStatuses
 

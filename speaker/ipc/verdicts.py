@@ -29,9 +29,9 @@ class Outcome(IntEnum):
     SERVES = 3
     """The VIP works through the node, although the node's speaker has crashed."""
     MUST_LEAVE = 4
-    """The API says that the VIP must leave the node, whose speaker seems not to know that."""
-    CORDONED = 5
-    """The API says that the node is cordoned.  Only the node's own control plane reads this."""
+    """The node gives the VIP up, because it has got an order that it cannot check with the API server."""
+    ORDER = 5
+    """The API says that the VIP should leave the node.  Only the node's own control plane reads this."""
 
 
 class NodeVerdict(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -45,3 +45,5 @@ class NodeVerdict(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Seconds for which it counts, unless its author repeats it."""
     successor: _Text = ""
     """The node that should take the VIP from `node`; "" if the VIP should stay."""
+    is_for_cordon: bool = True
+    """For an order: False if the node may no longer have the VIP at all."""

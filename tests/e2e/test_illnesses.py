@@ -16,15 +16,15 @@ pytestmark = pytest.mark.system
 
 
 async def test_a_node_that_forwards_nothing_loses_its_vip_and_is_named_until_its_repair():
-    async with open_web(has_persistence=False) as web:
+    async with open_web() as web:
 
         async def list_failing():
             documents = [await web.cluster.status(name) for name in (web.second, web.third)]
             return [test["node"] for each in documents for test in each["failed_tests"]]
 
         await cause(web.cluster, web.first, Illness.NO_FORWARDING)
+        await until(lambda: web.try_request() and web.find_owner() == web.second)  # a client must fail
         await until(lambda: f"{web.first}: {FAILS_TESTS}" in web.read_annotation(MOVES_ANNOTATION))
-        await until(lambda: web.find_owner() == web.second and web.try_request())
         await until(list_failing, lambda nodes: nodes == [web.first])
         await until(lambda: web.list_events("NodeFailsTests"))
         await repair(web.cluster, web.first, Illness.NO_FORWARDING)

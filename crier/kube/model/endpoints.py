@@ -9,6 +9,7 @@ The `...Wire` structs mirror the API's JSON, with only the fields that are neede
 from __future__ import annotations
 
 from array import array
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
@@ -103,6 +104,16 @@ class EndpointSlice(Namespaced):
 def find_usable_endpoints(slices: Iterable[EndpointSlice]) -> Iterator[Endpoint]:
     """Yield the endpoints that are ready, or that still serve while they terminate."""
     return (endpoint for each in slices for endpoint in each.endpoints if endpoint.ready or endpoint.serving)
+
+
+def count_endpoints(endpoints: Iterable[Endpoint]) -> dict[str, int]:
+    """Return the number of endpoints on each node that can get new connections.
+
+    As in kube-proxy, endpoints that terminate count only if no other is ready.
+    """
+    known = tuple(endpoints)
+    ready = Counter(endpoint.node_name for endpoint in known if endpoint.ready)
+    return ready or Counter(endpoint.node_name for endpoint in known if endpoint.serving)
 
 
 def has_usable_endpoint(slices: Iterable[EndpointSlice], node: str | None = None) -> bool:

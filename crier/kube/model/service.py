@@ -102,6 +102,10 @@ _MAX_SELECTOR: Final = 16
 """Largest number of labels in a selector that is kept as it is."""
 _MAX_RANGES, _MAX_RANGE = 64, 50
 """Largest number of source ranges of a Service that a speaker keeps, and the longest text of one."""
+_TOPOLOGY_ANNOTATIONS: Final = (
+    "service.kubernetes.io/topology-mode",
+    "service.kubernetes.io/topology-aware-hints",
+)
 _MAX_TCP_PORTS: Final = 16
 _FTP_CONTROL_PORT: Final = 21
 _FIRST_UNPRIVILEGED_PORT: Final = 1024
@@ -151,6 +155,8 @@ class Service(Namespaced):
     Local."""
     prefers_same_node: bool = False
     """True if a node sends connections to its own pods, unless it has none (trafficDistribution)."""
+    prefers_same_zone: bool = False
+    """True if a node may send connections only to the pods in its zone (topology-aware routing)."""
     has_source_ranges: bool = False
     """True if only some clients may connect (loadBalancerSourceRanges)."""
     source_ranges: tuple[str, ...] = ()
@@ -381,6 +387,7 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         session_affinity=sys.intern(spec.session_affinity or "None"),
         health_check_node_port=spec.health_check_node_port or 0,
         prefers_same_node=spec.traffic_distribution == "PreferSameNode",
+        prefers_same_zone=bool(spec.traffic_distribution) or _has_topology_annotation(meta),
         # A quote near the start shows that the JSON list is not empty, without decoding a long list.
         has_source_ranges=b'"' in memoryview(spec.load_balancer_source_ranges)[:64].tobytes(),
         ingress_ips=tuple(entry.ip or "" for entry in ingress),
@@ -389,6 +396,10 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         resource_version=meta.resource_version,
         created=meta.creation_timestamp,
     )
+
+
+def _has_topology_annotation(meta: _MetaWire) -> bool:
+    return any((meta.annotations or {}).get(key, "").lower() == "auto" for key in _TOPOLOGY_ANNOTATIONS)
 
 
 def _select(meta: _MetaWire, keys: AbstractSet[str]) -> Mapping[str, str]:

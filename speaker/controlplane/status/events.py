@@ -71,7 +71,10 @@ def node_fails_tests(service: Service, node: str, successor: str) -> Event:
     """Return the event which says that a Service fails through a node.  `successor`: "" if its VIP stays."""
     result = f"but work through {successor}, so the address leaves {node}"
     if not successor:
-        result = "too, so the Service may be at fault, and the address stays for ten minutes"
+        result = (
+            "but the address stays: in the last ten minutes, it has moved three times, or also failed on "
+        )
+        result += "the nodes that work now"
     return Event(_about(service), "Warning", "NodeFailsTests", f"test SYNs fail through {node}, {result}")
 
 

@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.links import Interfaces
+from speaker.ipc.messages import FailingPorts
 
 
 class StartResponding(Struct, frozen=True):
@@ -152,4 +153,5 @@ Effect: TypeAlias = (
     | NoteVipReply
     | NoteStaleCache
     | ReportEvent
+    | FailingPorts
 )

@@ -19,6 +19,7 @@ import msgspec
 from speaker.dataplane.ownership.record import MAX_RECORDS, RecordGroup
 from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS
 from speaker.dataplane.peers.metadata import AwayNode
+from speaker.ipc.messages import TcpPort
 from speaker.ipc.verdicts import NodeVerdict
 
 MAX_ADDRESSES: Final = 64
@@ -26,6 +27,7 @@ MAX_ADDRESSES: Final = 64
 MAX_RECORDS_PER_DATAGRAM: Final = 32
 """Lower than `MAX_ADDRESSES`, because records also contain names."""
 MAX_VERDICTS_PER_DATAGRAM: Final = 8
+MAX_PORTS_PER_DATAGRAM: Final = 20
 MAX_SIZE: Final = 32 * MAX_RECORDS
 """Largest size of the records of a push/pull in bytes.  Other messages have at most `MAX_DATAGRAM`."""
 MAX_DATAGRAM: Final = 32 * 1024
@@ -115,6 +117,13 @@ class Verdicts(msgspec.Struct, frozen=True, array_like=True, tag=9):
     verdicts: Annotated[tuple[NodeVerdict, ...], msgspec.Meta(max_length=MAX_VERDICTS_PER_DATAGRAM)]
 
 
+class ClientsFail(msgspec.Struct, frozen=True, array_like=True, tag=10):
+    """Asks for a test, because clients of these ports get no SYN-ACK.  Earlier releases ignore it."""
+
+    sender: Annotated[str, msgspec.Meta(max_length=253)]
+    ports: Annotated[tuple[TcpPort, ...], msgspec.Meta(max_length=MAX_PORTS_PER_DATAGRAM)]
+
+
 PeerMessage: TypeAlias = (
     OwnershipQuery
     | OwnershipReply
@@ -125,6 +134,7 @@ PeerMessage: TypeAlias = (
     | VipRepliesArrive
     | VipCacheIsStale
     | Verdicts
+    | ClientsFail
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

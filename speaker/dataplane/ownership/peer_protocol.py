@@ -36,6 +36,7 @@ from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS
 from speaker.dataplane.peers.metadata import AwayNode
 from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.view import Peers
+from speaker.ipc.messages import AskForTests, FailingPorts
 from speaker.ipc.verdicts import NodeVerdict
 
 REPLY_TIMEOUT: Final = 1.0
@@ -110,6 +111,8 @@ class PeerProtocol:
                 return self._handle_reply(message, now)
             case messages.Verdicts(verdicts):
                 return self._ownership.handle_verdicts(verdicts, now)
+            case messages.ClientsFail(sender, ports):
+                return [FailingPorts(sender, ports)]
             # A peer has found that this away node's VIPs get no ARP replies, so the node loses them.
             case messages.AwayNodeUnreachable(owner):
                 self._peers.mark_failed(owner)
@@ -248,6 +251,11 @@ class PeerProtocol:
         while part := tuple(islice(left, messages.MAX_VERDICTS_PER_DATAGRAM)):
             yield [_send(sorted(self._peers.view.record_keepers), messages.Verdicts(part))]
             yield self._ownership.handle_verdicts(part, clock())
+
+    def ask_for_tests(self, request: AskForTests) -> Iterator[SendGossip]:
+        left = iter(request.ports)
+        while part := tuple(islice(left, messages.MAX_PORTS_PER_DATAGRAM)):
+            yield _send(request.speakers, messages.ClientsFail(self._me, part))
 
     def fail_away_node(self, owner: str) -> list[Effect]:
         """Make all speakers treat an away node as failed, because its VIPs are not reachable on the LAN."""

@@ -31,7 +31,7 @@ def rank_candidates(vip: VipState, entry: Vip) -> Vip:
 
     All other nodes form one tier, or a preference could draw the VIP on to a node that nobody has tested.
     """
-    verdicts = [each for each, _ in vip.verdicts if each.outcome not in (Outcome.SERVES, Outcome.CORDONED)]
+    verdicts = [each for each, _ in vip.verdicts if each.outcome not in (Outcome.SERVES, Outcome.ORDER)]
     if not verdicts or not entry.tiers:  # MetalLB's election knows no verdicts
         return entry
     unfit = {each.node for each in verdicts if each.outcome in _REASONS_TO_MOVE}

@@ -15,8 +15,15 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeAlias
 
 from crier.ops.pacing import Wakeup
-from speaker.ipc.messages import MAX_EVENTS, DataPlaneEvent, EncodedDataPlaneMessage, MemberPinged
+from speaker.ipc.messages import (
+    MAX_EVENTS,
+    DataPlaneEvent,
+    EncodedDataPlaneMessage,
+    FailingPorts,
+    MemberPinged,
+)
 
+Event: TypeAlias = DataPlaneEvent | MemberPinged | FailingPorts
 Snapshot: TypeAlias = Callable[[], Awaitable[EncodedDataPlaneMessage]]
 
 
@@ -28,7 +35,7 @@ class Outbox:
         self._snapshots = dict(snapshots)
         self._due: dict[str, None] = {}
         """The names of the snapshots to send, as an ordered set."""
-        self._events: deque[DataPlaneEvent | MemberPinged] = deque(maxlen=MAX_EVENTS)
+        self._events: deque[Event] = deque(maxlen=MAX_EVENTS)
         self._wakeup = Wakeup()
         self.lost_event_count = 0
         """Number of events that were dropped because there were too many."""
@@ -44,7 +51,7 @@ class Outbox:
         self._due = dict.fromkeys(self._snapshots)
         self._wakeup.set()
 
-    def add_event(self, event: DataPlaneEvent | MemberPinged) -> None:
+    def add_event(self, event: Event) -> None:
         if len(self._events) == MAX_EVENTS:
             self.lost_event_count += 1
         self._events.append(event)

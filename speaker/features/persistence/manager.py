@@ -36,6 +36,7 @@ from speaker.features.persistence.kernel.flows import FlowTables
 from speaker.features.persistence.kernel.keys import address_text
 from speaker.features.persistence.kernel.layout import Mode
 from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings
+from speaker.features.persistence.kernel.shares import Port
 from speaker.features.persistence.kernel.state_file import StateFile
 from speaker.features.persistence.lifecycle import BecomeReady, Lifecycle
 from speaker.features.persistence.scope import TrafficScope
@@ -43,7 +44,7 @@ from speaker.features.persistence.spares import SpareHolder
 from speaker.features.persistence.writer import MapWriter
 from speaker.installation import Installation
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import ConnectionRules, LanLink, PeersWithoutPath
+from speaker.ipc.messages import ConnectionRules, FailingPorts, LanLink, PeersWithoutPath
 from speaker.settings import BpfHook, Settings
 
 log = logs.get(__name__)
@@ -147,6 +148,11 @@ class ProgramManager:
             self._handle_first_interface()
         self._writer.update_members()
         self._changed.set()
+
+    def retest_peer(self, failing: FailingPorts) -> None:
+        """Send a test SYN to a peer whose clients fail, which may cost it its share of `--balance`."""
+        self.paths.retest_service(failing.node, [Port(vip, "TCP", number) for vip, number in failing.ports])
+        self._writer.path_tests.wake()
 
     def _handle_first_interface(self) -> None:
         self._has_interface = True

@@ -17,6 +17,8 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from speaker.features.persistence.kernel.shares import Port
+
 RETRY_INTERVAL: Final = 0.2
 """Seconds until a test is repeated if it gets no reply."""
 SHUTDOWN_RETRY_INTERVAL: Final = 0.1
@@ -65,6 +67,8 @@ class PathState(Struct):
     """Chooses the port for the test SYN.  It grows with each miss, so the next SYN tries another port.
     Otherwise one broken Service would exclude the peer from all new connections.
     """
+    suspect_port: Port | None = None
+    """The port for the next test SYN, because the peer's clients fail there."""
     frame_test: Schedule = field(default_factory=Schedule)
     syn_test: Schedule = field(default_factory=Schedule)
 

@@ -7,8 +7,9 @@ program returns.  So no MAC address is guessed, and a switch that drops such fra
 
 A path is *up* while its tests return, then *silent*, and after `--connection-wait` *dead* (`path_state.py`).
 
-With `--balance`, a peer also gets new connections, but only while it *serves*: it accepts a test SYN for a
-Service over the path.  A peer without a Service port that can be tested serves untested.
+With `--balance`, a peer also gets new connections, but only if it *serves*: it has accepted a test SYN for a
+Service over the path.  It gets the next one only when it reports that clients fail.  A peer without a Service
+port that can be tested serves untested.
 
 A switch sends the frames for a MAC address to the port where it has last seen it.  So no test is sent from or
 to a MAC address that several hosts share.
@@ -44,7 +45,7 @@ MAX_MISSES: Final = 2
 TEST_INTERVAL: Final = 10.0
 """Seconds between two tests of a path that works."""
 SHORT_TEST_INTERVAL: Final = 2.0
-"""Seconds between two test SYNs, and at most between two tests of an unwatched path."""
+"""Seconds between two failing test SYNs, and at most between two tests of an unwatched path."""
 UNWATCHED_TEST_INTERVAL: Final = 0.2
 """Seconds between two tests of an *unwatched* path: one that is up although gossip has lost its node.  Only
 these tests can show that such a node has lost power.
@@ -52,7 +53,7 @@ these tests can show that such a node has lost power.
 MAX_UNWATCHED_TEST_RATE: Final = 100
 """Limit for those tests per second.  With more such paths, the interval grows up to `SHORT_TEST_INTERVAL`."""
 MAX_TEST_RATE: Final = 20
-"""Limit for the regular tests per second of each kind.  With more paths, the intervals grow."""
+"""Limit for the regular tests per second.  With more paths, the intervals grow."""
 MAX_DISCOVERY_INTERVAL: Final = 300.0
 """Longest time in seconds between two attempts to find a path.  The node may be on another LAN."""
 MAX_TESTS: Final = 256
@@ -213,6 +214,12 @@ class Paths:
             self._ports = wanted
             self.version += 1
 
+    def retest_service(self, name: str, failing: Sequence[Port]) -> None:
+        """Test a peer whose clients fail on these ports.  The first SYN goes there, and spares idle pods."""
+        for link in self._links if failing else ():
+            if (path := self._paths.get((link, node_id(name)))) and path.serves:
+                path.suspect_port, path.syn_test.due = failing[0], -math.inf
+
     def search_first(self, nodes: Iterable[bytes], now: float) -> None:
         """Search these nodes first: they have just lost a VIP or new flows, but keep the open ones."""
         if found := dict.fromkeys(nodes, now):
@@ -234,22 +241,22 @@ class Paths:
         for test, path, sent_at in [each for key, each in self._sent.items() if key in replied]:
             del self._sent[test.number]
             if test.port is not None:
-                self._handle_accepted_syn(path, now)
+                self._handle_accepted_syn(path)
                 accepted_syns.append(test)
             elif path.silent_since is None or sent_at >= path.silent_since:  # an older reply proves nothing
                 if path.silent_since is not None:
                     recovered_links.add(test.link.index)
                 self._handle_returned_frame(path, test.mac, confirms=test.number in confirming)
                 if test.mac == path.mac:
-                    path.frame_test = Schedule(self._next_test_at(now, TEST_INTERVAL), sent_at=sent_at)
+                    path.frame_test = Schedule(self._next_test_at(now), sent_at=sent_at)
         if recovered_links:
             self._retest_missing_paths(recovered_links)
         return accepted_syns
 
-    def _handle_accepted_syn(self, path: PathState, now: float) -> None:
+    def _handle_accepted_syn(self, path: PathState) -> None:
         if not path.serves:
             self.version += 1
-        path.serves, path.syn_test = True, Schedule(self._next_test_at(now, SHORT_TEST_INTERVAL))
+        path.serves, path.syn_test = True, Schedule(math.inf)
 
     def _handle_returned_frame(self, path: PathState, mac: bytes, *, confirms: bool) -> None:
         """Mark the path as up, and note that its peer receives at this MAC address."""
@@ -262,9 +269,9 @@ class Paths:
             path.confirms = confirms
             self.version += 1
 
-    def _next_test_at(self, now: float, interval: float) -> float:
+    def _next_test_at(self, now: float) -> float:
         # whole seconds, so that many tests share one wake-up
-        return math.ceil(now + max(interval, len(self._paths) / MAX_TEST_RATE))
+        return math.ceil(now + max(TEST_INTERVAL, len(self._paths) / MAX_TEST_RATE))
 
     # ----------------------------------------------------------------------------------------------- timers
 
@@ -358,7 +365,8 @@ class Paths:
             self.version += 1
         pause = RETRY_INTERVAL if misses < _MAX_QUICK_SYNS else SHORT_TEST_INTERVAL
         path.syn_test = Schedule(now + pause, misses + 1, now)
-        return self._send(index, path.mac, path, now, ports[path.port_index % len(ports)])
+        port, path.suspect_port = path.suspect_port or ports[path.port_index % len(ports)], None
+        return self._send(index, path.mac, path, now, port)
 
     def _send(self, index: int, mac: bytes, path: PathState, now: float, port: Port | None = None) -> Probe:
         test = Probe(self._rng.randrange(1, 1 << 32), self._links[index], mac, port)

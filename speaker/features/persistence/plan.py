@@ -16,7 +16,7 @@ nodes that L2Advertisements select, which many VIPs have in common.  Does no I/O
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from functools import cache
@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 from crier.election.candidate_list import Candidates
 from crier.election.moves import find_nodes_to_avoid, find_ready_nodes
-from crier.kube.model.endpoints import Endpoint
+from crier.kube.model.endpoints import count_endpoints
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.keys import PROTOCOLS
 from speaker.features.persistence.kernel.shares import Port, Share, Shares, Weights, make_weights
@@ -40,16 +40,6 @@ class ServiceOnNode(NamedTuple):
 
     service: str
     node: str
-
-
-def count_endpoints(endpoints: Iterable[Endpoint]) -> dict[str, int]:
-    """Return the number of endpoints on each node that can get new connections.
-
-    As in kube-proxy, endpoints that terminate count only if no other is ready.
-    """
-    known = tuple(endpoints)
-    ready = Counter(endpoint.node_name for endpoint in known if endpoint.ready)
-    return ready or Counter(endpoint.node_name for endpoint in known if endpoint.serving)
 
 
 class _VipClass(NamedTuple):

@@ -7,18 +7,21 @@ later if the lead has not, because the lead may be ill, or may itself be the onl
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_right
-from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cached_property
 from itertools import chain, islice, zip_longest
 from typing import Final, NamedTuple
 
 from crier.election.sessions import has_affinity
 from crier.inspect.move_tests import is_testable
+from crier.kube.model.endpoints import count_endpoints
 from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import MemberStatus, Vip
+from speaker.ipc.messages import MemberStatus, TcpPort, Vip
 from speaker.ipc.sorted_vips import find_entries
 from speaker.ipc.verdicts import NodeVerdict, Outcome
 
@@ -29,11 +32,28 @@ MAX_PORTS: Final = 4
 _ZONE_LABEL: Final = "topology.kubernetes.io/zone"
 
 
-class Port(NamedTuple):
-    """A TCP port of a VIP."""
+class MoveLimits(NamedTuple):
+    """Where failed tests may move a VIP now."""
 
-    address: str
+    failed_on: frozenset[str] = frozenset()
+    may_move: bool = True
+
+
+class Pods(NamedTuple):
+    """The pods behind a port, as they matter for a test."""
+
     number: int
+    own_shares: Mapping[str, float]
+    """For each node with pods, the share of its connections that go to these."""
+
+    def find_excused_share(self, node: str, alternative: str) -> float:
+        """Return the share of test SYNs that may fail through a healthy node, but not through the other.
+
+        A node's own pods see the tester's address, which a NetworkPolicy may deny.  For all other pods, the
+        node masquerades it.  Two nodes that use only their own pods treat the tester alike.
+        """
+        share = self.own_shares.get(node, 0.0)
+        return 0.0 if share == self.own_shares.get(alternative) == 1 else share
 
 
 class Case(NamedTuple):
@@ -41,9 +61,11 @@ class Case(NamedTuple):
 
     node: str
     addresses: tuple[str, ...]
-    ports: tuple[Port, ...]
+    ports: Mapping[TcpPort, Pods]
     alternatives: tuple[str, ...]
     """The candidates with which to compare the node, best first."""
+    successors: tuple[str, ...]
+    """The alternatives to which the VIPs may move."""
     has_same_pods: bool
     """True if all these nodes forward to the same pods."""
     is_owner: bool
@@ -54,6 +76,14 @@ class Case(NamedTuple):
     @property
     def key(self) -> tuple[str, str]:
         return self.node, self.addresses[0]
+
+    @property
+    def needs_successor(self) -> bool:
+        """True if the node has kept its VIPs although they fail, and they may now move."""
+        is_stuck = (
+            self.is_owner and self.failure is not None and self.failure.successor not in self.successors
+        )
+        return is_stuck and bool(self.successors)
 
 
 def list_sharers(plan: L2Plan, address: str) -> list[PlannedService]:
@@ -80,23 +110,40 @@ class Cases:
         self.failing_nodes = {node for node, _ in self.failures}
         self._rings = _list_rings(plan, [each for each in dataplane.member_statuses if each.name in nodes])
         self.addresses_by_node: dict[str, list[str]] = {}
-        """The VIPs that this speaker tests on each node: the node's own, and those that have failed there."""
-        self.testers: dict[str, set[str]] = defaultdict(set)
-        """All testers of each node.  A node on several LANs may have more than two."""
-        recovered = ((each.address, each.node) for each in verdicts if each.outcome is Outcome.RECOVERED)
-        self._assign(dict.fromkeys(chain(self._owners.items(), recovered)))
+        """The VIPs of each node that this speaker tests."""
+        self._assign()
 
-    def _assign(self, vips_on_nodes: Iterable[tuple[str, str | None]]) -> None:
+    def _assign(self) -> None:
         groups = {vip.address: vip.group for vip in self._plan.grouped.vips}
         by_node_and_group: dict[tuple[str, int], list[str]] = defaultdict(list)
-        for address, node in vips_on_nodes:
+        for address, node in self._owners.items():
             if node and address in groups:
                 by_node_and_group[node, groups[address]].append(address)
         for (node, group), addresses in by_node_and_group.items():
-            testers = self._list_testers(node, group)
-            self.testers[node].update(testers)
-            if self._me in testers:
+            if self._me in self._list_testers(node, group):
                 self.addresses_by_node.setdefault(node, []).extend(addresses)
+
+    def list_speakers_to_ask(self, address: str) -> tuple[str, ...]:
+        """Return who tests a VIP on this node: its testers, or the owner that passes its connections on."""
+        if (owner := self._owners.get(address)) != self._me:
+            return (owner,) if owner else ()
+        vips = find_entries(self._plan.grouped.vips, address)
+        return tuple(self._list_testers(self._me, vips[0].group)) if vips else ()
+
+    @cached_property
+    def all_ports(self) -> list[TcpPort]:
+        """The ports whose failing clients start a test."""
+        return [
+            TcpPort(address, number)
+            for planned in self._plan.services.values()
+            if planned.vips and is_testable(planned.service)
+            for address in planned.addresses
+            for number in planned.service.tcp_ports[:MAX_PORTS]
+        ]
+
+    @cached_property
+    def own_ports(self) -> list[TcpPort]:
+        return [port for port in self.all_ports if self._owners.get(port.address) == self._me]
 
     def _list_testers(self, node: str, group: int) -> list[str]:
         ring = self._rings[group]
@@ -104,55 +151,100 @@ class Cases:
         following = (ring[(start + step) % len(ring)] for step in range(min(TESTERS, len(ring))))
         return [name for name in following if name != node]
 
-    def find(self, node: str, address: str) -> Case | None:
+    def find(self, node: str, address: str, limits: MoveLimits) -> Case | None:
         """Return the case of a VIP on a node; None if it is another speaker's, or no test can decide it."""
         services = list_sharers(self._plan, address)
         testers = self._list_testers(node, services[0].vips[0].group) if services else []
-        if self._me not in testers or not _list_ports(services):
-            return None
-        vip = next(self._plan.find_vips(address), None)
+        vip = next(self._plan.find_vips(address), None) if self._me in testers else None
         if vip is None or not vip.tiers:  # without tiers, MetalLB's election applies
             return None
-        case = self._build_case(node, vip, services, testers)
-        is_decided_by_other = case.failure is not None and case.failure.author in {*testers} - {self._me}
-        may_have_vip = case.is_owner or node in vip.candidates
-        return case if case.alternatives and may_have_vip and not is_decided_by_other else None
+        case = self._build_case(node, vip, services, testers, limits)
+        if case.failure is None:
+            is_open = case.is_owner
+        else:
+            is_decided_by_other = case.failure.author in {*testers} - {self._me} and not case.needs_successor
+            is_open = (case.is_owner or node in vip.candidates) and not is_decided_by_other
+        return case if is_open and case.ports else None
 
-    def _build_case(self, node: str, vip: Vip, services: list[PlannedService], testers: list[str]) -> Case:
+    def _build_case(
+        self, node: str, vip: Vip, services: list[PlannedService], testers: list[str], limits: MoveLimits
+    ) -> Case:
         addresses = tuple(sorted({each for planned in services for each in planned.addresses}))
-        ranked = self._rank_alternatives(vip, services, node)
+        ranked = self._rank_alternatives(vip, services, node, limits.failed_on)
         # A test through the own kernel takes another path, so it counts only as a last resort.
         tests_itself = len(testers) == 1 and node in self.availability.crashed
         alternatives = tuple(name for name in ranked if name != self._me or tests_itself)[:MAX_ALTERNATIVES]
         lead = next((name for name in testers if name not in ranked[:1]), self._me)
+        ports = {
+            port: pods
+            for port, pods in self._list_ports(services)
+            if any(pods.find_excused_share(node, name) < 1 for name in alternatives)
+        }
         return Case(
             node,
             addresses,
-            _list_ports(services),
+            ports,
             alternatives,
+            successors=tuple(
+                name for name in alternatives if limits.may_move and name not in limits.failed_on
+            ),
             has_same_pods=not tests_itself and self._use_same_pods(services, (node, *alternatives)),
             is_owner=self._owners.get(vip.address) == node,
             is_lead=lead == self._me,
             failure=self.failures.get((node, addresses[0])),
         )
 
-    def _rank_alternatives(self, vip: Vip, services: list[PlannedService], node: str) -> list[str]:
+    def _rank_alternatives(
+        self, vip: Vip, services: list[PlannedService], node: str, failed_on: frozenset[str]
+    ) -> list[str]:
         """Return the first few other nodes that could take all these Services, best first."""
         peers = self.availability
         candidates = [self._plan.find_candidates(planned.vips[0]) for planned in services]
         doubtful = self.failing_nodes | peers.flapping | self._plan.cordoned
         able = (
             name
-            for name in sorted(vip.candidates, key=doubtful.__contains__)
+            for name in sorted(vip.candidates, key=lambda name: (name in failed_on, name in doubtful))
             if name != node and peers.can_take_over(name, vip.network_id)
             if all(name in each for each in candidates)
         )
         return list(islice(able, MAX_ALTERNATIVES + 1))
 
+    def _list_ports(self, services: Iterable[PlannedService]) -> Iterator[tuple[TcpPort, Pods]]:
+        """Yield the ports to test, beginning with the first of each Service and address."""
+        by_address = (
+            [(TcpPort(address, number), pods) for number in planned.service.tcp_ports[:MAX_PORTS]]
+            for planned in services
+            # With affinity, all SYNs through a node reach one pod, which may be the only broken one.
+            if is_testable(planned.service) and not has_affinity(planned.service, planned.slices)
+            for pods in [self._count_pods(planned)]
+            for address in planned.addresses
+        )
+        return islice(filter(None, chain(*zip_longest(*by_address))), MAX_PORTS)
+
+    def _count_pods(self, planned: PlannedService) -> Pods:
+        service = planned.service
+        by_node = count_endpoints(endpoint for each in planned.slices for endpoint in each.endpoints)
+        # Each IP family has its own endpoints.
+        number = math.ceil(sum(by_node.values()) / len(planned.addresses))
+        if service.has_local_policy or service.prefers_same_node:
+            return Pods(number, dict.fromkeys(by_node, 1.0))
+        zones = {node: self._find_zone(node) if service.prefers_same_zone else None for node in by_node}
+        by_zone = Counter[str | None]()
+        for node, count in by_node.items():
+            by_zone[zones[node]] += count
+        return Pods(number, {node: count / by_zone[zones[node]] for node, count in by_node.items()})
+
+    def _find_zone(self, node: str) -> str | None:
+        return self._nodes[node].labels.get(_ZONE_LABEL) if node in self._nodes else None
+
     def _use_same_pods(self, services: Iterable[PlannedService], nodes: Iterable[str]) -> bool:
-        zones = {self._nodes[name].labels.get(_ZONE_LABEL) for name in nodes if name in self._nodes}
-        is_local = any(each.service.has_local_policy or each.service.prefers_same_node for each in services)
-        return not is_local and len(zones) == 1  # topology-aware routing keeps traffic in its zone
+        has_one_zone = len(set(map(self._find_zone, nodes))) == 1
+        return not any(
+            service.has_local_policy
+            or service.prefers_same_node
+            or (service.prefers_same_zone and not has_one_zone)
+            for service in (each.service for each in services)
+        )
 
 
 def _list_rings(plan: L2Plan, speakers: Iterable[MemberStatus]) -> list[list[str]]:
@@ -162,15 +254,3 @@ def _list_rings(plan: L2Plan, speakers: Iterable[MemberStatus]) -> list[list[str
     # The nodes that may own a group's VIPs are on their LAN.  If they are too few, any speaker may try.
     on_lans = (frozenset().union(*group.tiers) for group in plan.grouped.groups)
     return [sorted(lan.intersection(names)) if len(lan) > TESTERS else names for lan in on_lans]
-
-
-def _list_ports(services: Iterable[PlannedService]) -> tuple[Port, ...]:
-    """Return the ports to test, beginning with the first of each Service and address."""
-    by_address = (
-        [Port(address, number) for number in planned.service.tcp_ports[:MAX_PORTS]]
-        for planned in services
-        # With affinity, all SYNs through a node reach one pod, which may be the only broken one.
-        if is_testable(planned.service) and not has_affinity(planned.service, planned.slices)
-        for address in planned.addresses
-    )
-    return tuple(islice(filter(None, chain(*zip_longest(*by_address))), MAX_PORTS))

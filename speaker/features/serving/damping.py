@@ -1,77 +1,60 @@
-"""Limits the moves and the tests of a Service that is itself at fault.  Does no I/O."""
+"""Limits the moves of a VIP whose Service may itself be at fault, as under a flood.  Does no I/O."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from math import inf
-from typing import Final, NamedTuple
+from collections.abc import Mapping
+from typing import Final
 
-from crier.inspect.move_tests import Tally
+from msgspec import Struct, field
+
 from crier.ops.hold_down import MAX_HOLD
-from speaker.features.serving.cases import Case, Port
+from speaker.features.serving.cases import MoveLimits
 from speaker.ipc.verdicts import MAX_LIFETIME, NodeVerdict
 
-SETTLE_TIME: Final = 60
-"""Seconds after a move in which a failure on the new node shows that the Service is at fault."""
-STAY_TIME: Final = MAX_LIFETIME
-"""Seconds for which the VIP then stays."""
-FIRST_PAUSE, MAX_PAUSE_IF_LOSSY, MAX_PAUSE = 5.0, 30.0, 300.0
-"""Seconds without samples of a port that fails through all nodes.  The pause triples each time."""
-MAX_BROKEN_PORTS: Final = 10_000
+MAX_MOVES: Final = 3
+PERIOD: Final = 600
+"""In so many seconds, failed tests move a VIP at most `MAX_MOVES` times, and to no node where it failed."""
+FIRST_HOLD, REPEATED_HOLD = 60, MAX_LIFETIME
+"""Seconds after a node's recovery in which no preference moves the VIP."""
 
 
-class _Failure(NamedTuple):
-    stays_until: float = -inf
-    is_repeated: bool = False
+class _Failure(Struct):
+    """The failure of a VIP on one node, until the node's recovery."""
+
+    node: str
+    last_seen_at: float
+    moved_at: dict[str, float] = field(default_factory=dict)
+    """By successor."""
 
 
 class RecentFailures:
     """Remembers for an hour which VIPs have failed.  Each speaker does, as a move changes the testers."""
 
     def __init__(self) -> None:
-        self._seen: set[tuple[str, str, str]] = set()
-        self._by_address: dict[str, _Failure] = {}
+        self._present: dict[tuple[str, str], _Failure] = {}
+        self._by_address: dict[str, list[_Failure]] = {}
 
-    def update(self, failures: Mapping[tuple[str, str], NodeVerdict], now: float) -> None:
-        kept = {key: each for key, each in self._by_address.items() if now < each.stays_until + MAX_HOLD}
-        present = {(each.address, each.node, each.successor) for each in failures.values()}
-        for address, _, successor in present - self._seen:
-            until = now + (SETTLE_TIME if successor else STAY_TIME)
-            kept[address] = _Failure(max(until, kept.get(address, _Failure()).stays_until), address in kept)
-        self._seen, self._by_address = present, kept
+    def update(self, verdicts: Mapping[tuple[str, str], NodeVerdict], now: float) -> None:
+        """Apply the present verdicts about failures, by node and address."""
+        self._present = {key: self._present.get(key) or self._add(*key, now) for key in verdicts}
+        for key, failure in self._present.items():
+            failure.last_seen_at = now
+            if successor := verdicts[key].successor:
+                failure.moved_at.setdefault(successor, now)
+        self._by_address = {
+            address: kept
+            for address, failures in self._by_address.items()
+            if (kept := [each for each in failures if now < each.last_seen_at + MAX_HOLD])
+        }
 
-    def may_move(self, case: Case, now: float) -> bool:
-        return now >= self._by_address.get(case.addresses[0], _Failure()).stays_until
+    def _add(self, node: str, address: str, now: float) -> _Failure:
+        self._by_address.setdefault(address, []).append(failure := _Failure(node, now))
+        return failure
 
-    def find_hold_time(self, case: Case) -> int:
-        """Return the seconds after a node's recovery in which no preference moves the VIP."""
-        return STAY_TIME if self._by_address.get(case.addresses[0], _Failure()).is_repeated else SETTLE_TIME
+    def find_limits(self, address: str, now: float) -> MoveLimits:
+        recent = [each for each in self._by_address.get(address, ()) if now < each.last_seen_at + PERIOD]
+        moves = sum(now < at + PERIOD for each in recent for at in each.moved_at.values())
+        return MoveLimits(frozenset(each.node for each in recent), may_move=moves < MAX_MOVES)
 
-
-class _Pause(NamedTuple):
-    seconds: float = 0.0
-    until: float = -inf
-    is_dead: bool = False
-
-
-class BrokenPorts:
-    """Pauses the samples of ports whose failures are not the node's fault, so that no policy log fills."""
-
-    def __init__(self) -> None:
-        self._pauses: dict[Port, _Pause] = {}
-
-    def omit(self, ports: Iterable[Port], now: float) -> list[Port]:
-        return [port for port in ports if now >= self._pauses.get(port, _Pause()).until]
-
-    def is_dead(self, port: Port) -> bool:
-        """Return whether the port has accepted no SYN in its last test."""
-        return self._pauses.get(port, _Pause()).is_dead
-
-    def note(self, port: Port, tally: Tally, now: float) -> None:
-        """Note the result of a test in which no other node has done better."""
-        last, is_dead = self._pauses.pop(port, _Pause()), tally.failure_rate == 1
-        if tally.failures:
-            seconds = min(max(3 * last.seconds, FIRST_PAUSE), MAX_PAUSE if is_dead else MAX_PAUSE_IF_LOSSY)
-            self._pauses[port] = _Pause(seconds, now + seconds, is_dead)
-        if len(self._pauses) > MAX_BROKEN_PORTS:
-            del self._pauses[next(iter(self._pauses))]
+    def find_hold_time(self, address: str) -> int:
+        return REPEATED_HOLD if len(self._by_address.get(address, ())) > 1 else FIRST_HOLD

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -12,25 +13,52 @@ from crier.election.cluster_state import ClusterView
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.move_tests import Tally
 from crier.inspect.speaker_documents import FailedTest, SpeakerDocument
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.errors import ApiError
 from crier.kube.model.node import Node
 from crier.net.lan_client import SERVE_HERE_TTL, USUAL_TTL
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.metrics import Family, Reported
+from crier.ops.text import short_list
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
-from speaker.features.serving.cases import Cases, Port, list_sharers
+from speaker.features.serving.cases import Cases, list_sharers
+from speaker.features.serving.clients import FailingClients
 from speaker.features.serving.orders import Orders
 from speaker.features.serving.syns import SYN_TIMEOUT, SynRounds
 from speaker.features.serving.tester import ROUND_INTERVAL, TRIAL_SYNS, Test, Tester
-from speaker.ipc.messages import PublishVerdicts
+from speaker.ipc.messages import FailingPorts, PublishVerdicts, TcpPort
 from speaker.ipc.verdicts import NodeVerdict, Outcome
 
 log = logs.get(__name__)
 
 MAX_LISTED: Final = 64
 """Largest number of a node's failing VIPs in `/status`."""
+API_TIMEOUT: Final = 2.0
+API_ATTEMPTS: Final = (0.0, 0.3, 0.6, 0.9, 1.2)
+"""Seconds after which the requests begin.  Each connection may lead to another API server."""
+
+
+async def _reaches_api(api: Api, node: str) -> bool:
+    """Return whether an API server reads this node from its database.  A watch may come from a cache."""
+    has_responded = trio.Event()
+
+    async def read_node(delay: float) -> None:
+        await trio.sleep(delay)
+        with suppress(ApiError):
+            await api.get(resources.NODES, node)
+            has_responded.set()
+
+    async with trio.open_nursery() as nursery:
+        for delay in API_ATTEMPTS:
+            nursery.start_soon(read_node, delay)
+        with trio.move_on_after(API_TIMEOUT):
+            await has_responded.wait()
+        nursery.cancel_scope.cancel()
+    return has_responded.is_set()
 
 
 class ServingTests(Feature):
@@ -42,13 +70,14 @@ class ServingTests(Feature):
         self._nodes: Mapping[str, Node] = {}
         self._cases: Cases | None = None
         """None after a change of the cluster."""
+        self._clients = FailingClients()
         self._orders = Orders(context.dataplane)
         self._tester = Tester(self._me, context.settings.hiccup_time)
         self._syns = SynRounds(context.dataplane, SERVE_HERE_TTL if context.settings.balance else USUAL_TTL)
 
     async def start(self, nursery: trio.Nursery) -> None:
         self._syns.handle_members()
-        nursery.start_soon(self._run)
+        nursery.start_soon(self._run, nursery)
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
         if plan is not self._plan:
@@ -62,25 +91,58 @@ class ServingTests(Feature):
     def handle_vip_statuses(self) -> None:
         self._cases = None
 
+    def handle_failing_ports(self, failing: FailingPorts) -> None:
+        if self._context.settings.serving_tests:
+            self._tester.handle_failing_ports(failing)
+
     def _read_cases(self) -> Cases:
-        self._cases = self._cases or Cases(self._plan, self._nodes, self._context.dataplane)
+        if self._cases is None:
+            self._cases = Cases(self._plan, self._nodes, self._context.dataplane)
         return self._cases
 
-    async def _run(self) -> None:
+    async def _run(self, nursery: trio.Nursery) -> None:
+        context = self._context
         while True:
             now = trio.current_time()
-            verdicts = await self._test(now) if self._context.settings.serving_tests else []
-            if self._context.cluster.is_current:
-                verdicts += self._orders.list_requests(now, unix_time())
-            verdicts += self._orders.list_consents(now)
-            if verdicts:
-                self._context.send(PublishVerdicts(tuple(verdicts)))
+            if context.settings.serving_tests or context.settings.balance:
+                self._watch_clients(now)
+            if context.cluster.is_current:
+                self._publish(self._orders.list_requests(now, unix_time()))
+            if self._orders.needs_api_check(now):
+                self._orders.note_api_check(now, reaches_api=True)  # until the result is known
+                nursery.start_soon(self._check_api)
+            self._publish(self._orders.list_consents(now))
+            if context.settings.serving_tests:
+                self._publish(await self._test(now))
             await trio.sleep_until(now + ROUND_INTERVAL)
+
+    def _publish(self, verdicts: Iterable[NodeVerdict]) -> None:
+        if news := tuple(verdicts):
+            self._context.send(PublishVerdicts(news))
+
+    def _watch_clients(self, now: float) -> None:
+        """Ask for tests of the ports whose clients fail.  With `--balance`, the VIP's owner tests, too."""
+        cases, settings = self._read_cases(), self._context.settings
+        counters = self._context.count_client_syns(cases.all_ports if settings.balance else cases.own_ports)
+        for request in self._clients.list_requests(cases, counters, now):
+            ports = short_list([f"{port.address} port {port.number}" for port in request.ports])
+            log.info("clients_fail", ports=ports, asked=short_list(request.speakers))
+            self._context.send(request)
+
+    async def _check_api(self) -> None:
+        """Catch up with the API, because a peer has seen a change that this speaker has not."""
+        api = self._context.api
+        api.close()  # an idle connection may lead to an API server that has died
+        if reaches_api := await _reaches_api(api, self._me):
+            api.restart_watches()
+        log.info("order_checked", reaches_api=reaches_api)
+        self._orders.note_api_check(now := trio.current_time(), reaches_api=reaches_api)
+        self._publish(self._orders.list_consents(now))
 
     async def _test(self, now: float) -> list[NodeVerdict]:
         if not (tests := self._tester.plan_round(self._read_cases(), now)):
             return []
-        results: dict[tuple[str, Port], Tally] = {}
+        results: dict[tuple[str, TcpPort], Tally] = {}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._test_own_node, tests, results)
             results.update(await self._syns.send(tests))
@@ -88,7 +150,7 @@ class ServingTests(Feature):
         self._report(verdicts)
         return verdicts
 
-    async def _test_own_node(self, tests: Iterable[Test], results: dict[tuple[str, Port], Tally]) -> None:
+    async def _test_own_node(self, tests: Iterable[Test], results: dict[tuple[str, TcpPort], Tally]) -> None:
         for port in (port for test in tests for node, port in test.syns if node == self._me):
             target = [LanConnection(self._me, *port)]
             services = (each.service for each in list_sharers(self._plan, port.address))

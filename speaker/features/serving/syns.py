@@ -20,10 +20,9 @@ import trio
 from crier.inspect.move_tests import Tally
 from crier.net.lan_client import Syn, SynSender, reserve_silent_ports
 from crier.net.packets import ip_to_bytes
-from speaker.features.serving.cases import Port
 from speaker.features.serving.tester import Test
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import LanLink, NodeAddresses
+from speaker.ipc.messages import LanLink, NodeAddresses, TcpPort
 
 SYN_TIMEOUT: Final = 0.5
 CONTROL_SYNS: Final = 3
@@ -36,17 +35,17 @@ class _Path(NamedTuple):
 
     link: LanLink
     mac: bytes
-    control: Port
+    control: TcpPort
 
 
 class _Peer(NamedTuple):
-    gossip: Port
+    gossip: TcpPort
     macs: Mapping[bytes, bytes]
     """By IP address."""
 
 
 class SynRounds:
-    """Sends rounds of SYNs.  It has no socket between two rounds, so other packets cost nothing."""
+    """Sends rounds of SYNs.  No socket listens between two rounds, so other packets cost nothing."""
 
     def __init__(self, dataplane: DataPlaneState, ttl: int) -> None:
         self._dataplane, self._ttl = dataplane, ttl
@@ -60,12 +59,12 @@ class SynRounds:
         }
         for member in self._dataplane.member_statuses:
             if member.name in macs and member.name != self._dataplane.hello.node:
-                self._peers[member.name] = _Peer(Port(member.address, member.port), macs[member.name])
+                self._peers[member.name] = _Peer(TcpPort(member.address, member.port), macs[member.name])
 
-    async def send(self, tests: Iterable[Test]) -> dict[tuple[str, Port], Tally]:
+    async def send(self, tests: Iterable[Test]) -> dict[tuple[str, TcpPort], Tally]:
         """Return the results for the nodes that this speaker reaches."""
-        paths: dict[tuple[str, Port], _Path] = {}
-        syns: list[tuple[_Path, Port]] = []
+        paths: dict[tuple[str, TcpPort], _Path] = {}
+        syns: list[tuple[_Path, TcpPort]] = []
         for test in tests:
             paths |= {key: path for key in test.syns if (path := self._find_path(*key))}
             series = ([(paths[key], key[1])] * count for key, count in test.syns.items() if key in paths)
@@ -79,7 +78,7 @@ class SynRounds:
             if path in replying and (path, port) in tallies
         }
 
-    def _find_path(self, node: str, port: Port) -> _Path | None:
+    def _find_path(self, node: str, port: TcpPort) -> _Path | None:
         """Return the path on the VIP's subnet or, if this node has none, on that of the node's gossip."""
         own, peer = self._dataplane.addresses, self._peers.get(node)
         if own is None or peer is None:
@@ -87,17 +86,17 @@ class SynRounds:
         link = _find_link(own, port.address) or _find_link(own, peer.gossip.address)
         for address, mac in peer.macs.items():
             if link is not None and _find_link(own, text := str(_parse_address(address))) == link:
-                return _Path(link, mac, Port(text, peer.gossip.number))
+                return _Path(link, mac, TcpPort(text, peer.gossip.number))
         return None
 
     async def _exchange(
-        self, syns: Iterable[tuple[_Path, Port]]
-    ) -> tuple[dict[tuple[_Path, Port], Tally], set[_Path]]:
+        self, syns: Iterable[tuple[_Path, TcpPort]]
+    ) -> tuple[dict[tuple[_Path, TcpPort], Tally], set[_Path]]:
         """Send the SYNs.  Return the results of those that have left, and the paths with any reply."""
-        tallies: dict[tuple[_Path, Port], Tally] = {}
+        tallies: dict[tuple[_Path, TcpPort], Tally] = {}
         replying: set[_Path] = set()
 
-        async def send_from(link: LanLink, source: str, batch: list[tuple[_Path, Port]]) -> None:
+        async def send_from(link: LanLink, source: str, batch: list[tuple[_Path, TcpPort]]) -> None:
             with (
                 suppress(OSError),
                 closing(SynSender(link.name, _parse_address(source))) as sender,
@@ -114,7 +113,7 @@ class SynRounds:
                     {key: Tally(sent, sent - accepted[key]) for key, sent in Counter(batch).items()}
                 )
 
-        batches: dict[tuple[LanLink, str], list[tuple[_Path, Port]]] = defaultdict(list)
+        batches: dict[tuple[LanLink, str], list[tuple[_Path, TcpPort]]] = defaultdict(list)
         for path, port in syns:
             if source := self._find_source(path.link, port.address):
                 batches[path.link, source].append((path, port))

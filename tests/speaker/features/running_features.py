@@ -19,7 +19,7 @@ from speaker.features.egress import feature as egress
 from speaker.features.node_entries import feature as node_entries
 from speaker.features.persistence.kernel import leftovers
 from speaker.features.symmetric_routing import feature as symmetric_routing
-from speaker.ipc.messages import InterfaceAddress, LanLink, NodeAddresses
+from speaker.ipc.messages import FailingPorts, InterfaceAddress, LanLink, NodeAddresses, TcpPort
 from tests.speaker.controlplane.lab import SPACE, open_cluster, running
 from tests.tools.waiting import until
 
@@ -52,6 +52,7 @@ async def after_each_input(cluster, *flags):
     async with running(cluster, *flags) as speaker:
         await speaker.wait_for_vips(VIP)
         await speaker.dataplane.send(INTERFACES)
+        await speaker.dataplane.send(FailingPorts("iris2", (TcpPort(VIP, 80),)))
         await until(lambda: read_lease(cluster))
         await cluster.rest()  # until the control plane has seen all changes in the API
         yield speaker

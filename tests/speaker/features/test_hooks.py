@@ -40,6 +40,7 @@ from speaker.features.persistence.kernel.layout import Signal
 from speaker.features.persistence.manager import ProgramManager
 from speaker.features.pod_failover.feature import PodFailover
 from speaker.features.pod_failover.report_writer import NodeReportWriter
+from speaker.features.serving import tester
 from speaker.features.serving.feature import ServingTests
 from speaker.features.serving.orders import Orders
 from speaker.features.serving.syns import SynRounds
@@ -115,7 +116,7 @@ async def test_the_hooks_of_connection_persistence_are_called(cluster, monkeypat
         return {VIP: 7}
 
     hooks = HookRecorder(monkeypatch, ConnectionPersistence)
-    hooks.watch(ProgramManager, "set_plan", "set_scope", "update")
+    hooks.watch(ProgramManager, "set_plan", "set_scope", "update", "retest_peer")
     monkeypatch.setattr(ProgramManager, "count_connections", count_connections)
     async with after_each_input(cluster, "--balance") as speaker:
         balancer = speaker.find_feature(ConnectionPersistence).manager.balancer
@@ -133,6 +134,7 @@ async def test_the_hooks_of_connection_persistence_are_called(cluster, monkeypat
         handle_members=[ProgramManager.update],
         handle_interfaces=[ProgramManager.update],
         handle_vip_statuses=[ProgramManager.update],
+        handle_failing_ports=[ProgramManager.retest_peer],
     )
 
 
@@ -210,11 +212,15 @@ async def test_the_hooks_of_the_serving_tests_are_called(cluster, monkeypatch):
     hooks = HookRecorder(monkeypatch, ServingTests)
     hooks.watch(Orders, "handle_plan")
     hooks.watch(SynRounds, "handle_members")
+    hooks.watch(tester.Tester, "handle_failing_ports")
     async with after_each_input(cluster) as speaker:
         await read_status(speaker)
         speaker.program.metrics.registry.render()
     hooks.check(
-        handle_plan=[Orders.handle_plan], handle_members=[SynRounds.handle_members], handle_vip_statuses=[]
+        handle_plan=[Orders.handle_plan],
+        handle_members=[SynRounds.handle_members],
+        handle_vip_statuses=[],
+        handle_failing_ports=[tester.Tester.handle_failing_ports],
     )
 
 

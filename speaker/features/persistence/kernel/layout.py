@@ -374,6 +374,7 @@ class FlowFlag(enum.IntFlag):
     RARELY_ANSWERED = 64
     AFTER_SYN = 128
     PROVISIONAL = 256
+    COUNTED = 512
 
 
 FLOW: Final = struct.Struct("<8s I I I H H")
@@ -447,6 +448,23 @@ class Counters(NamedTuple):
     @classmethod
     def unpack(cls, data: bytes) -> Counters:
         return cls(*COUNTERS.unpack(data))
+
+
+HANDSHAKES: Final = struct.Struct("<Q Q")
+
+
+class Handshakes(NamedTuple):
+    """`struct handshakes` of the BPF program."""
+
+    syns: int = 0
+    accepted: int = 0
+
+    def pack(self) -> bytes:
+        return HANDSHAKES.pack(*self)
+
+    @classmethod
+    def unpack(cls, data: bytes) -> Handshakes:
+        return cls(*HANDSHAKES.unpack(data))
 
 
 TRAFFIC: Final = struct.Struct("<Q Q")

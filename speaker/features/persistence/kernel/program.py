@@ -11,7 +11,7 @@ program records in the map `tests`.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from crier.net.ebpf.calls import Map, Program
@@ -38,7 +38,7 @@ test the other nodes by itself.
 """
 WRITE_ORDER: Final = (
     *("members", "listening", "peers", "orders", "traffic", "links"),
-    *("shares", "sharing", "ports", "ping_ranges", "senders", "untranslated", "vips"),
+    *("shares", "sharing", "ports", "ping_ranges", "senders", "untranslated", "vips", "handshakes"),
 )
 """The maps that the speaker fills.  An entry refers only to maps that come earlier."""
 _WITH_HINTS: Final = frozenset({"vips", "ports", "senders", "untranslated"})
@@ -215,6 +215,14 @@ class PersistenceProgram:
             for node, value in self.maps["traffic"].read().items()
         }
         return others | {self.read_settings().node: Traffic(counters.own_connections, counters.own_packets)}
+
+    def read_handshakes(self) -> Iterator[tuple[bytes, int, int]]:
+        """Yield the key of each watched port, with the numbers of its clients' SYNs and of those accepted."""
+        size = layout.PORT_KEY.size
+        for keys, values in self.maps["handshakes"].read_batches():
+            for at, (syns, accepted) in enumerate(layout.HANDSHAKES.iter_unpack(values)):
+                if syns:
+                    yield keys[at * size : (at + 1) * size], syns, accepted
 
     def take_untranslated(self) -> dict[bytes, FlowKey]:
         """Return and clear the record of pods whose packets have left without egress SNAT.

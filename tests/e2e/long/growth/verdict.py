@@ -13,7 +13,6 @@ from speaker.dataplane.l2 import carrier
 from speaker.dataplane.ownership import partitions, record
 from speaker.dataplane.peers import neighbor_refresh
 from speaker.dataplane.reports import loop_latency
-from speaker.features.serving import damping
 from speaker.metrics import FailoverTimes
 
 MEMORY: Final = "resident KiB"
@@ -35,7 +34,6 @@ BOUNDS: Final[Mapping[str, int]] = {
     "FailoverTimes._unexplained": FailoverTimes.MAX_UNEXPLAINED,
     "NeighborRefresh._missed_while_alone": neighbor_refresh.MAX_REMEMBERED,
     "LoopLatency._recent": round(loop_latency.WINDOW / loop_latency.PERIOD) + 2,
-    "BrokenPorts._pauses": damping.MAX_BROKEN_PORTS,
     # A dead node stays in these for two hours and for a quarter of an hour.  Their own tests check that.
     "FlappingNodes._hold_downs": partitions.MAX_NODES,
     "SilenceLog._ongoing": partitions.MAX_NODES,

@@ -16,12 +16,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crier.election.candidates import find_usable_endpoint_nodes
-from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
+from crier.kube.model.endpoints import EndpointNodes, EndpointSlice, count_endpoints
 from crier.kube.model.node import Node
 from crier.kube.watch import MAX_DEFERRED, Mirror
 from crier.kube.watch_events import Change
 from speaker.controlplane.cluster.endpoint_table import ELSEWHERE, EndpointTable, Place
-from speaker.features.persistence.plan import count_endpoints
 from tests.speaker.controlplane.builders import node
 
 NAMES = ("a", "b", "c")

@@ -8,7 +8,7 @@ its connections wait.  After `WAIT` (the *long wait*) it is *dead*, and they are
 shutdown, it is dead within 0.8 s of its power-off.  `search_order` lists the peers asked for an unknown flow.
 
 `keeps` says that a speaker has the program, and `balances` that it takes a *share* of the new flows.  If
-`set_ports` gives it ports, one must accept a test SYN every 2 s (`SHORT_TEST_INTERVAL`).  `hears_lan` is
+`set_ports` gives it ports, one must accept a test SYN, and again after `retest_service`.  `hears_lan` is
 False while this node receives no `frames` at all; that time does not count as a peer's silence.  The BPF map
 `members` has the node of each MAC address.  `lan.now += ...` is a pause of this process, without any test.
 """
@@ -453,6 +453,7 @@ def test_a_node_has_a_share_only_while_it_accepts_a_syn():
         lan.paths.find_nodes_refusing_syns(),
     ) == ({"b"}, "b", ["c"])
     lan.refused = {(mac("b"), WEB)}
+    lan.paths.retest_service("b", [WEB])
     lan.run(5.0)
     assert (
         lan.paths.find_nodes_taking_new_flows(),
@@ -467,9 +468,19 @@ def test_a_node_keeps_its_share_if_only_one_of_its_services_is_broken():
     lan.paths.set_ports({"b": [WEB, DNS]})
     lan.run(1.0)
     lan.refused = {(mac("b"), WEB)}  # after a miss, the next SYN goes to the other port
+    lan.paths.retest_service("b", [WEB])
     for _ in range(100):
         lan.run(0.1)
         assert lan.taking_new() == "bc"
+
+
+def test_a_node_that_serves_gets_a_further_syn_only_on_a_port_whose_clients_fail():
+    lan = Lan(balances=True)
+    lan.paths.set_ports({"b": [WEB, DNS]})
+    lan.run(60.0)
+    lan.paths.retest_service("b", [DNS])
+    lan.run(60.0)
+    assert [test.port for test in lan.sent if test.port] == [WEB, DNS]
 
 
 def test_a_silent_node_gets_no_new_connections_and_one_without_a_speaker_does():

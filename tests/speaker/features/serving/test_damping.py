@@ -1,13 +1,30 @@
-"""The memory of `BrokenPorts`, which does not learn that a Service was deleted."""
+"""Tests to which nodes, and how often, failed tests may move a VIP."""
 
-from crier.inspect.move_tests import Tally
-from speaker.features.serving.cases import Port
-from speaker.features.serving.damping import MAX_BROKEN_PORTS, BrokenPorts
+from speaker.features.serving.cases import MoveLimits
+from speaker.features.serving.damping import FIRST_HOLD, PERIOD, REPEATED_HOLD, RecentFailures
+from speaker.ipc.verdicts import NodeVerdict, Outcome
+
+VIP = "192.0.2.1"
 
 
-def test_the_oldest_broken_port_is_forgotten_at_the_limit():
-    broken = BrokenPorts()
-    ports = [Port("192.0.2.1", 1 + index) for index in range(MAX_BROKEN_PORTS + 1)]
-    for port in ports:
-        broken.note(port, Tally(tries=1, failures=1), now=0)
-    assert broken.omit(ports, now=0) == ports[:1]
+def fail(failures, node, successor, now):
+    failures.update({(node, VIP): NodeVerdict(VIP, node, Outcome.FAILS, "tester", 60, successor)}, now)
+
+
+def test_the_third_move_is_the_last_for_ten_minutes():
+    failures = RecentFailures()
+    for now, (node, successor) in enumerate(["ab", "ab", "bc", "c ", "cd"]):
+        assert failures.find_limits(VIP, now).may_move
+        fail(failures, node, successor.strip(), now)
+    assert failures.find_limits(VIP, PERIOD - 1) == MoveLimits(frozenset("abc"), may_move=False)
+    assert failures.find_limits(VIP, PERIOD + 1) == MoveLimits(frozenset("bc"), may_move=True)
+    assert failures.find_limits("192.0.2.2", 5) == MoveLimits()
+
+
+def test_a_second_failure_within_an_hour_holds_preferences_back_for_longer():
+    failures, holds = RecentFailures(), []
+    for now in (0, 3000, 7000):
+        fail(failures, "a", "b", now)
+        holds.append(failures.find_hold_time(VIP))
+        failures.update({}, now + 10)
+    assert holds == [FIRST_HOLD, REPEATED_HOLD, FIRST_HOLD]

@@ -19,7 +19,9 @@ async def test_a_service_with_two_addresses_gets_one_event(autojump_clock, monke
     monkeypatch.setattr(feature, "Tester", lambda *_: tester)
     monkeypatch.setattr(feature.SynRounds, "send", AsyncMock(return_value={}))
     recorded = []
-    tests = feature.ServingTests(Mock(dataplane=plane.dataplane, record_event=recorded.append))
+    tests = feature.ServingTests(
+        Mock(dataplane=plane.dataplane, record_event=recorded.append, count_client_syns=lambda _: {})
+    )
     tests.handle_plan(plane.plan, Mock(nodes=plane.nodes))
     with trio.move_on_after(feature.ROUND_INTERVAL / 2):
         async with trio.open_nursery() as nursery:

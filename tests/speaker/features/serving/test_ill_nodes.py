@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from speaker.features.serving.damping import SETTLE_TIME, STAY_TIME
+from speaker.features.serving.damping import FIRST_HOLD, PERIOD
 from speaker.ipc.verdicts import FAILS_TESTS
 from tests.speaker.features.serving.world import World
 
@@ -23,7 +23,7 @@ def test_a_vip_leaves_a_node_that_forwards_nothing(pods, seed):
 
 @pytest.mark.parametrize("seed", range(10))
 def test_with_the_same_pods_clearly_worse_is_enough(seed):
-    world = World(seed=seed).add("web")
+    world = World(seed=seed).add("web", pods=ALL[1:])
     world.node_loss["n0"] = 0.5
     world.run(20.0)
     assert world.count_moves() == 1
@@ -31,9 +31,10 @@ def test_with_the_same_pods_clearly_worse_is_enough(seed):
 
 def test_one_failure_gets_all_vips_of_the_node_tested_but_each_moves_on_its_own_evidence():
     broken = [f"broken-{number}" for number in range(30)]
-    world = World().add(*broken, "healthy", local=True)
+    world = World().add(*broken, "healthy", local=True, clients=0)
+    world.clients[broken[0]] = 5
     world.pod_loss = lambda service, node: service in broken and node == "n0"
-    world.run(12.0)
+    world.run(15.0)
     assert ({*map(world.count_moves, broken)}, world.count_moves("healthy")) == ({1}, 0)
 
 
@@ -56,13 +57,13 @@ def test_the_vip_finds_the_only_node_that_works_even_against_a_preference(ill, h
 def test_a_preferred_node_gets_its_vip_back_only_after_its_repair():
     world = World(preferred=["n0"]).add("web")
     world.node_loss["n0"] = 1.0
-    world.run(SETTLE_TIME + 20.0)
+    world.run(FIRST_HOLD + 20.0)
     assert (world.count_moves(), world.failing_nodes) == (1, {"n0"})
     world.node_loss.clear()
     world.run(12.0)
     assert (world.count_moves(), world.failing_nodes) == (1, set())
     assert world.planes["n1"].dataplane.list_failed_nodes(["192.0.2.1"]) == {"n0"}
-    world.run(SETTLE_TIME)
+    world.run(FIRST_HOLD)
     assert world.path()[2:] == ["n0"]
 
 
@@ -83,8 +84,55 @@ def test_the_verdict_outlives_its_author():
     world.run(8.0)
     ((verdict, _),) = world.speakers["n3"].ownership.vip_state("192.0.2.1").verdicts
     world.power_off(verdict.author)
-    world.run(2 * SETTLE_TIME)
+    world.run(2 * FIRST_HOLD)
     assert world.count_moves() == 1
+
+
+def test_a_single_syn_to_an_idle_vip_is_enough():
+    world = World().add("web", clients=0)
+    world.node_loss["n0"], world.clients["web"] = 1.0, 1
+    world.run(1.0)
+    world.clients["web"] = 0
+    world.run(6.0)
+    assert world.count_moves() == 1
+
+
+def test_an_illness_is_found_at_once_although_an_outsider_has_made_the_tests_rare():
+    world = World().add("web")
+    world.outsiders["web"] = 5
+    world.run(25.0)
+    world.node_loss["n0"] = 1.0
+    world.run(8.0)
+    assert world.count_moves() == 1
+
+
+def test_the_sweeps_of_an_away_node_find_its_illness():
+    world = World().add("web")
+    world.stop("n0")
+    world.run(3.0)
+    world.node_loss["n0"] = 1.0
+    world.run(30.0)
+    assert world.count_moves() == 1
+
+
+def test_a_vip_moves_on_if_its_new_node_fails_too_but_not_back():
+    world = World().add("web")
+    for _ in range(3):
+        world.node_loss = {world.path()[-1]: 1.0}
+        world.run(14.0)
+    assert (sorted(world.path()), world.path()[-1] in world.failing_nodes) == (list(ALL), True)
+
+
+@pytest.mark.extended
+def test_a_vip_that_has_failed_everywhere_moves_again_after_ten_minutes():
+    world = World().add("web")
+    for _ in range(3):
+        world.node_loss = {world.path()[-1]: 1.0}
+        world.run(14.0)
+    world.run(PERIOD - 42.0)
+    assert world.count_moves() == 2
+    world.run(45.0)
+    assert world.path()[3:] == ["n0"]
 
 
 @pytest.mark.extended
@@ -95,19 +143,7 @@ def test_five_illnesses_in_a_row_are_five_moves():
         world.run(7.0)
         assert world.count_moves() == number
         world.node_loss.clear()
-        world.run(SETTLE_TIME)
-
-
-@pytest.mark.extended
-def test_a_vip_that_fails_on_its_new_node_too_moves_on_after_ten_minutes():
-    world = World().add("web")
-    world.node_loss["n0"] = 1.0
-    world.run(7.0)
-    world.node_loss[world.path()[-1]] = 1.0
-    world.run(STAY_TIME)
-    assert world.count_moves() == 1
-    world.run(30.0)
-    assert sorted(world.path()) == list(ALL)
+        world.run(PERIOD / 2 + 10.0)
 
 
 @pytest.mark.parametrize("size", [2, 3])

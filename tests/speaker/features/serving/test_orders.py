@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from tests.speaker.controlplane.builders import cordoned, node
@@ -56,6 +58,44 @@ def test_a_peer_with_a_stale_view_asks_for_nothing():
     world.publish()
     world.run(8.0)
     assert world.path() == ["n0", "n2"]
+
+
+def test_an_owner_that_reaches_the_api_does_not_obey_a_peer_with_stale_pods():
+    world = start(without_api=(), pods=["n0", "n1"])
+    world.stale = {"n1"}
+    world.pods["web"] = ["n2"]
+    world.publish()
+    world.run(1.0)
+    # n1 still sees pods on n0 and n1.  Any change of the Service makes it look at the owner.
+    world.services["web"] = replace(world.services["web"], resource_version="2")
+    world.pods["web"], world.stale = ["n1"], {"n0", "n2"}
+    world.publish()
+    world.pods["web"], world.stale = ["n2"], {"n1"}
+    world.run(12.0)
+    assert (world.path(), world.planes["n2"].api_checks > 0) == (["n0", "n2"], True)
+
+
+def test_an_owner_with_a_hanging_watch_follows_the_api_after_an_order():
+    world = start(without_api=())
+    world.stale = {"n0"}
+    world.pods["web"].remove("n0")
+    world.publish()
+    world.run(5.0)
+    assert (world.count_moves(), world.stale) == (1, set())
+
+
+def test_an_owner_that_stays_despite_its_cordon_obeys_when_its_pod_ends():
+    world = start(without_api=())
+    ORDERS["cordon"](world)
+    world.publish()
+    world.run(1.0)
+    world.without_api = {"n0"}
+    world.run(8.0)
+    assert world.count_moves() == 0
+    ORDERS["the end of its pod"](world)
+    world.publish()
+    world.run(4.5)
+    assert world.count_moves() == 1
 
 
 def test_an_owner_that_knows_of_its_cordon_decides_itself_even_if_the_cordon_ends():

@@ -14,7 +14,6 @@ from crier.net.packets import ip_to_bytes
 from lab.host import netns
 from speaker.features.serving import syns
 from speaker.features.serving import tester as planner
-from speaker.features.serving.cases import Port
 from speaker.ipc import messages
 from speaker.ipc.dataplane_state import DataPlaneState
 from tests.speaker.lan import lan
@@ -53,7 +52,7 @@ def send(tester, node, port):
     )
     rounds = syns.SynRounds(dataplane, USUAL_TTL)
     rounds.handle_members()
-    test = planner.Test(None, {("node", Port(vip, port)): 5 for vip in VIPS})
+    test = planner.Test(None, {("node", messages.TcpPort(vip, port)): 5 for vip in VIPS})
     return list(netns.inside(tester.namespace, lambda: trio.run(rounds.send, [test])).values())
 
 

@@ -1,14 +1,19 @@
 """Simulated speakers whose testers send SYNs through a model of nodes and pods, in virtual time.
 
-The nodes are n0, n1 and so on.  `add` creates a Service on n0, by default with a pod on each node.  A SYN is
-lost with the probability `node_loss[node]`, or else `pod_loss(service, node of the pod)`.  `path(service)`
-lists the nodes that its VIP has had.  No controller runs, so the Services stay placed on n0.
+The nodes are n0, n1 and so on.  `add` creates a Service on n0, by default with a pod on each node and five
+clients a second on each port (`clients`).  A SYN is lost with the probability `node_loss[node]`, or else
+`pod_loss(service, node of the pod)`.  `outsiders` send SYNs that are always denied, and the pods of the
+Services in `denies_nodes` drop the test SYNs that no node has masqueraded.  `syns` counts the test SYNs by
+node, and `samples` has the time of each round in which n1 has tested a Service.  `path(service)` lists the
+nodes that its VIP has had.  No controller runs, so the Services stay placed on n0.
+
+The speakers in `without_api` cannot reach the API server, and those in `stale` only miss its changes.
 """
 
 from __future__ import annotations
 
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import replace
 from itertools import groupby
 
@@ -20,9 +25,10 @@ from speaker.dataplane.desired_state import DecodedState
 from speaker.dataplane.reports.members import MemberReport
 from speaker.features.serving import tester
 from speaker.features.serving.cases import Cases
+from speaker.features.serving.clients import FailingClients
 from speaker.features.serving.orders import Orders
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import PROTOCOL, DesiredState, Hello, Members, VipStatus, VipStatuses
+from speaker.ipc.messages import PROTOCOL, DesiredState, FailingPorts, Hello, Members, VipStatus, VipStatuses
 from tests.speaker.controlplane import builders
 from tests.speaker.speaker_simulation import HICCUP_TIME, SpeakerSimulation
 
@@ -32,6 +38,8 @@ class ControlPlane:
         self.dataplane = DataPlaneState(Hello(PROTOCOL, name, 0, True, 1))
         self.planner, self.plan, self.nodes = L2Planner(name, ServiceOptions()), L2Plan(), {}
         self.tester, self.orders = tester.Tester(name, HICCUP_TIME), Orders(self.dataplane)
+        self.clients, self.counters = FailingClients(), {}
+        self.api_checks = 0
 
 
 class World(SpeakerSimulation):
@@ -41,7 +49,8 @@ class World(SpeakerSimulation):
         self.services, self.pods, self.node_loss, self.without_api = {}, {}, {}, set()
         self.pod_loss = lambda _service, _node: 0.0
         self.reaches = lambda _tester, _node: True
-        self.syns, self._dice = Counter(), random.Random(seed)
+        self.clients, self.outsiders, self.denies_nodes, self.stale = Counter(), Counter(), set(), set()
+        self.syns, self.samples, self._dice = Counter(), defaultdict(list), random.Random(seed)
         preferences = [{"weight": 1, "preference": each} for each in builders.on_node(*preferred)]
         self._configuration = builders.configuration(
             builders.ad_object(preferredNodeSelectors=preferences),
@@ -52,12 +61,12 @@ class World(SpeakerSimulation):
         for name in self.nodes:
             self.at(self._dice.random(), lambda name=name: self._run_round(name))
 
-    def add(self, *names, pods=None, local=False, ips=(), **fields):
+    def add(self, *names, pods=None, local=False, ips=(), clients=5, **fields):
         for name in names:
             addresses = ips or [f"192.0.2.{len(self.services) + 1}"]
             service = builders.service(name, *addresses, local=local, placed_on="n0")
             self.services[name] = replace(service, **{"tcp_ports": (80,)} | fields)
-            self.pods[name] = list(pods or self.nodes)
+            self.pods[name], self.clients[name] = list(pods or self.nodes), clients
         self.publish()
         self.run(2.0)
         return self
@@ -66,7 +75,7 @@ class World(SpeakerSimulation):
         """Let the speakers that reach the API see its present objects."""
         slices = [builders.slice_of(name, *map(builders.endpoint, on)) for name, on in self.pods.items()]
         view = builders.view(self.services.values(), slices, self.nodes.values(), self._configuration)
-        for name in sorted(self.planes.keys() - self.without_api):
+        for name in sorted(self.planes.keys() - self.without_api - self.stale):
             plane = self.planes[name]
             plane.plan, plane.nodes = plane.planner.plan(replace(view, **fields)), view.nodes
             plane.orders.handle_plan(plane.plan, plane.nodes, self.now)
@@ -86,7 +95,7 @@ class World(SpeakerSimulation):
 
     @property
     def failing_nodes(self):
-        return self._read_cases("n1").failing_nodes
+        return self.read_cases("n1").failing_nodes
 
     def _decode(self, name):
         state = DecodedState(generation=self.state.generation, node_count=len(self.nodes))
@@ -94,7 +103,7 @@ class World(SpeakerSimulation):
             state.add(vip, ip_to_bytes(vip.address), name)
         return state
 
-    def _read_cases(self, name):
+    def read_cases(self, name):
         plane, core = self.planes[name], self.speakers[name].core
         members, _ = MemberReport(name).make(core.peers.view, core.own.metadata)
         statuses = tuple(
@@ -110,9 +119,19 @@ class World(SpeakerSimulation):
         plane, speaker = self.planes[name], self.speakers[name]
         if not speaker.host.running or self.now < speaker.host.frozen_until:
             return
-        tests = plane.tester.plan_round(cases := self._read_cases(name), self.now)
+        cases = self.read_cases(name)
+        plane.counters = {port: self._serve_clients(name, port) for port in cases.own_ports}
+        for request in plane.clients.list_requests(cases, plane.counters, self.now):
+            self._act(speaker, speaker.core.peer_protocol.ask_for_tests(request))
+        if plane.orders.needs_api_check(self.now):
+            plane.orders.note_api_check(self.now, reaches_api=name not in self.without_api)
+            plane.api_checks += 1
+            if name in self.stale:
+                self.stale.remove(name)
+                self.publish()
+        tests = plane.tester.plan_round(cases, self.now)
         results = {
-            (node, port): self._send_syns(node, port, count)
+            (node, port): self._send_test_syns(name, node, port, count)
             for test in tests
             for (node, port), count in test.syns.items()
             if self.reaches(name, node) and self._kernel_answers(node) and not {name, node} & self.unplugged
@@ -121,16 +140,46 @@ class World(SpeakerSimulation):
         verdicts += [*plane.orders.list_requests(self.now, self.now), *plane.orders.list_consents(self.now)]
         self._act(speaker, speaker.core.publish_verdicts(verdicts, lambda: self.now))
 
-    def _send_syns(self, node, port, count):
-        self.syns[node] += count
+    def _perform_effect(self, speaker, effect):
+        if isinstance(effect, FailingPorts):
+            self.planes[speaker.name].tester.handle_failing_ports(effect)
+        else:
+            super()._perform_effect(speaker, effect)
+
+    def _find_service(self, port):
         services = self.services.values()
-        service = next(s for s in services if port.address in s.ingress_ips and port.number in s.tcp_ports)
-        pods = [on for on in self.pods[service.name] if on == node or not service.has_local_policy]
+        return next(s for s in services if port.address in s.ingress_ips and port.number in s.tcp_ports)
+
+    def _serve_clients(self, node, port):
+        """Return the port's counters after another second."""
+        name = self._find_service(port).name
+        denied = Tally(self.outsiders[name], self.outsiders[name])
+        counts = self.planes[node].counters.get(port, Tally())
+        return counts.plus(denied).plus(self._send_syns(node, port, self.clients[name]))
+
+    def _send_test_syns(self, tester, node, port, count):
+        name = self._find_service(port).name
+        self.syns[node] += count
+        if tester == "n1" and self.now not in self.samples[name]:
+            self.samples[name].append(self.now)
+        return self._send_syns(node, port, count, denying=node if name in self.denies_nodes else None)
+
+    def _send_syns(self, node, port, count, denying=None):
+        service = self._find_service(port)
+        pods = self.pods[service.name]
+        if service.has_local_policy or (service.prefers_same_node and node in pods):
+            pods = [on for on in pods if on == node]
+        if service.prefers_same_zone:
+            pods = [on for on in pods if self._find_zone(on) == self._find_zone(node)] or pods
         node_loss = self.node_loss.get((node, port.address), self.node_loss.get(node, 0.0))
 
         def fails():
             if not pods or self._dice.random() < node_loss:
                 return True
-            return self._dice.random() < self.pod_loss(service.name, self._dice.choice(pods))
+            pod = self._dice.choice(pods)
+            return pod == denying or self._dice.random() < self.pod_loss(service.name, pod)
 
         return Tally(count, sum(fails() for _ in range(count)))
+
+    def _find_zone(self, node):
+        return self.nodes[node].labels.get("topology.kubernetes.io/zone")

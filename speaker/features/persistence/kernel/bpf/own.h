@@ -9,6 +9,7 @@
 #pragma once
 
 #include "flows.h"
+#include "handshakes.h"
 #include "spares.h"
 
 #define BOTH_FINS (FLOW_CLIENT_FIN | FLOW_SERVER_FIN)
@@ -188,6 +189,7 @@ static __always_inline enum claim claim_recent(struct frame *frame)
         return CLAIM_NO;
     if (has_missed_first_bytes(flow, packet)) /* the client repeats them, or the entry expires */
         return CLAIM_UNSURE;
+    count_accepted(frame, flow);
     if (packet->tcp_flags & FIN)
         set_flags(flow, FLOW_CLIENT_FIN);
     flow->expires = after(frame, is_closed(flow) ? CLOSED_TIME : OPENING_TIME);
@@ -240,6 +242,8 @@ static __always_inline void begin_flow(struct frame *frame)
     __u16 flags = packet->tcp_flags & FIN ? FLOW_CLIENT_FIN : 0;
     if (packet->kind == KIND_FIRST && !packet->has_data) /* with TCP Fast Open, the next byte is unknown */
         flags |= FLOW_AFTER_SYN;
+    if (packet->kind == KIND_FIRST)
+        flags |= count_syn(frame);
     expect(frame, packet->sequence, packet->key.protocol == IPPROTO_TCP ? flags | FLOW_KNOWS_NEXT_BYTE : 0);
 }
 
@@ -278,6 +282,8 @@ static __always_inline bool follow_server(struct frame *frame)
 static __always_inline void learn_from_server(struct frame *frame)
 {
     const struct packet *packet = &frame->packet;
+    if ((packet->tcp_flags & (SYN | ACK)) == (SYN | ACK))
+        count_accepted(frame, bpf_map_lookup_elem(&recent, &packet->key));
     /* Both end a connection that had these ports. */
     if (packet->tcp_flags & (RST | SYN)) {
         forget_flow(&packet->key);

@@ -16,6 +16,7 @@
 #define IPV4_FRAGMENT_OFFSET 0x1FFF
 #define IPV6_MORE_FRAGMENTS 0x0001
 #define IPV6_FRAGMENT_OFFSET 0xFFF8
+#define TCP_HEADER_WORDS 5 /* without options */
 #define SCTP_INIT 1 /* the first chunk of an association (RFC 9260, section 3.3.2) */
 
 enum tcp_flag { FIN = 0x01, SYN = 0x02, RST = 0x04, ACK = 0x10 };
@@ -62,6 +63,7 @@ struct packet {
     __u8 kind; /* enum kind */
     __u8 tcp_flags;
     bool has_data;
+    bool has_options; /* of TCP */
     bool is_ipv6;
 };
 
@@ -244,6 +246,7 @@ static __always_inline enum kind read_tcp(struct __sk_buff *skb, struct packet *
     packet->acknowledged = bpf_ntohl(tcp.acknowledged);
     packet->tcp_flags = tcp.flags;
     packet->has_data = packet->ip.end > packet->ip.transport + 4 * (tcp.words >> 4);
+    packet->has_options = tcp.words >> 4 > TCP_HEADER_WORDS;
     return (tcp.flags & (SYN | ACK)) == SYN ? KIND_FIRST : KIND_SEGMENT;
 }
 

@@ -215,6 +215,7 @@ enum flow_flag {
     FLOW_RARELY_ANSWERED = 64, /* UDP: a reply has come after the flow had stalled */
     FLOW_AFTER_SYN = 128,      /* only in `recent`: this node has seen only the SYN, and perhaps the SYN-ACK */
     FLOW_PROVISIONAL = 256,    /* UDP: a node that was silent may have had the flow first; see provisional.h */
+    FLOW_COUNTED = 512,        /* only in `recent`: `handshakes` has its SYN, but not yet as accepted */
 };
 
 /* A flow that this node serves.  If `node` is not 0, the same bytes are a `struct lead` (leads.h). */
@@ -256,6 +257,12 @@ struct counters {
     __u64 clients_full;
     __u64 fragments_full;
     __u64 rescued;        /* datagrams that a search has lost, and that a spare has replaced */
+};
+
+/* The clients' SYNs to one port that this node has served. */
+struct handshakes {
+    __u64 syns;
+    __u64 accepted;
 };
 
 /* With --balance: what this node has given to another one.  Each CPU has its own. */
