@@ -35,8 +35,8 @@ TABLE: Final = "crier-lab-proxy"
 BATCH_DELAY: Final = 0.02
 """Seconds to wait after a change in the API, so that one nftables transaction includes further changes."""
 RETRY: Final = 1.0
-HEALTH: Final = ("127.0.0.1", 10256)
-"""Address and port on which kube-proxy says whether it works."""
+HEALTH: Final = ("0.0.0.0", 10256)
+"""Address and port on which kube-proxy says whether it works.  By default, other nodes reach it, too."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
