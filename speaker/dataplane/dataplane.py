@@ -21,6 +21,7 @@ from crier.net.bpf import block
 from crier.net.ethernet import render_mac
 from crier.net.neighbors import read_neighbor
 from crier.net.packets import ip_to_bytes
+from crier.net.tcp_check import find_connect_error
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from memberlist import Config, Event, Node
@@ -64,6 +65,7 @@ from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.kernel_pings import KernelPings
 from speaker.dataplane.peers.mac_table import MacTable
 from speaker.dataplane.peers.pinger import Target
+from speaker.dataplane.peers.reboots import CHECK_INTERVAL, CheckPort
 from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.precise_wakeup import PreciseWakeup
 from speaker.dataplane.reports.snapshots import StatusReports
@@ -419,10 +421,17 @@ class DataPlane:
                 while True:
                     await self._wakeup.wait(self.core.next_deadline())
                     for effect in self.core.tick(trio.current_time()):
-                        self._perform_one(effect)
+                        if isinstance(effect, CheckPort):
+                            nursery.start_soon(self._check_port, effect)
+                        else:
+                            self._perform_one(effect)
                     self._performed.set()
         finally:
             self.pings.keep_only(frozenset())
+
+    async def _check_port(self, check: CheckPort) -> None:
+        error = await find_connect_error(check.address, check.port, CHECK_INTERVAL, half_open=True)
+        self.core.reboots.handle_result(check, error)
 
     async def repeat_announcements(self, interval: float, rng: random.Random) -> None:
         """Announce all VIPs of this node every `interval` seconds, plus or minus 10 %.  Never returns."""

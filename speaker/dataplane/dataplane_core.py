@@ -66,6 +66,7 @@ from speaker.dataplane.ownership.effects import (
     NoteVipReply,
     ReportEvent,
     SendGossip,
+    StartResponding,
 )
 from speaker.dataplane.ownership.effects import Effect as OwnershipEffect
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT, LARGE_JOIN_TIMEOUT
@@ -75,6 +76,7 @@ from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.failover_time import FailoverTimes
 from speaker.dataplane.peers.neighbor_refresh import NeighborRefresh
 from speaker.dataplane.peers.pinger import PingReply, Target
+from speaker.dataplane.peers.reboots import RebootWatch
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.dataplane.peers.view import Peers
@@ -138,6 +140,7 @@ class DataPlaneCore:
             now=now,
             rng=fast_rng,
         )
+        self.reboots = RebootWatch(me)
         self._reminders = Reminders(fast_rng)
         self._neighbor_refresh = NeighborRefresh(self.ownership.budget)
         self.leaves_gossip = False
@@ -162,6 +165,7 @@ class DataPlaneCore:
         return min(
             self.ownership.frame_count_due_at,
             self.peers.away_nodes.next_deadline(),
+            self.reboots.next_deadline(),
             self.peers.flapping.due_at,
             self.own.interfaces.carrier.next_deadline(),
             self.own.link_hiccups.due_at,
@@ -185,6 +189,8 @@ class DataPlaneCore:
             self.ownership.announce_all(Series.REMINDER)
         if now >= self.ownership.next_deadline():
             yield from self._emit(self.ownership.tick(now), now)
+        if now >= self.reboots.next_deadline():
+            yield from self._check_for_reboots(now)
         if now >= self.self_checks.next_round_at:
             yield from self._run_self_checks(now)
 
@@ -196,6 +202,12 @@ class DataPlaneCore:
         yield from self._apply_member_changes(now)
         if is_due:
             yield from self._update_pinged_addresses()  # after the takeover, which must not wait
+
+    def _check_for_reboots(self, now: float) -> Effects:
+        for name in self.reboots.list_rebooting():
+            yield ReportEvent("member_reboots", name, "its kubelet or kube-proxy has stopped, too")
+            yield from self._emit(self.peer_protocol.fail_away_node(name), now)
+        yield from self.reboots.tick(now)
 
     def _run_self_checks(self, now: float) -> Effects:
         """Evaluate who has replied to the last ARP requests for VIPs, and send the next ones."""
@@ -478,6 +490,9 @@ class DataPlaneCore:
                 case SendGossip():
                     yield Command.FLUSH_GRATUITOUS
                     yield effect
+                case StartResponding(stand_in_for=away) if away:
+                    yield effect
+                    self.reboots.watch(away, self.peers.view, now)
                 case CheckVipReplies(address, speaker):
                     yield from self.self_checks.handle_peer_got_no_reply(address, speaker, now)
                 case NoteStaleCache(address):
@@ -510,6 +525,7 @@ class DataPlaneCore:
             yield SetMemberMacs(view.macs.values())  # to tell speakers' frames from those of other hosts
         yield from self._update_pinged_addresses()
         self._reminders.handle_view(before, view, now)
+        self.reboots.handle_view(before.away, view, now)
         for name in sorted(view.away - before.away):  # a switch may drop the replies of the stand-in
             self.self_checks.check_vip_of_away_node(name, now)
 

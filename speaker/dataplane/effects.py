@@ -20,6 +20,7 @@ from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.ownership.effects import Effect as OwnershipEffect
 from speaker.dataplane.peers.mac_table import MemberMacs
 from speaker.dataplane.peers.pinger import Target
+from speaker.dataplane.peers.reboots import CheckPort
 from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.self_check.monitor import Query
 
@@ -115,6 +116,7 @@ Effect: TypeAlias = (
     | PublishMetadata
     | NoteOverwritten
     | PingNode
+    | CheckPort
     | SetPingedAddresses
     | ResolveNode
     | SendSelfCheck

@@ -31,7 +31,7 @@ from speaker.dataplane.settings import DataPlaneSettings
 from speaker.dataplane.supervisor import Supervisor
 from speaker.excluded_interfaces import read_patterns_in_child
 from speaker.ipc.messages import LazyControlPlaneMessage, PingMember
-from speaker.node_shutdown import RebootCheck
+from speaker.node_shutdown import PEER_DELAY, RebootCheck
 from speaker.settings import PROGRAM, Settings
 
 log = logs.get(__name__)
@@ -145,6 +145,11 @@ async def _leave(dataplane: DataPlane, controlplane: Supervisor, reboot_check: R
         if is_reboot := would_keep_vips and await reboot_check.is_reboot(has_kube_proxy=has_kube_proxy):
             log.info("node_shuts_down", why="the kubelet or kube-proxy has stopped, too")
         await dataplane.leave(is_reboot=is_reboot)
+        # A port that has closed since the first check looks to the peers as if it had never been open.
+        gossip = dataplane.gossip if dataplane.core.own.stopping else None
+        if gossip and await reboot_check.is_reboot(has_kube_proxy=has_kube_proxy, delay=PEER_DELAY):
+            log.info("node_shuts_down", why="the kubelet or kube-proxy has stopped during the handover")
+            await gossip.leave()
     dataplane.bfd.leave()
     dataplane.reports.events.forward(_LAST_EVENTS)
 

@@ -49,6 +49,7 @@ from speaker.dataplane.ownership.effects import (
 )
 from speaker.dataplane.peers.gossip import LIST_TIMEOUT
 from speaker.dataplane.peers.pinger import ROUTED, PingReply, Target
+from speaker.dataplane.peers.reboots import CheckPort
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PingNode
 from speaker.dataplane.settings import DataPlaneSettings
@@ -159,6 +160,10 @@ class SpeakerSimulation(Simulation):
         """Nodes that get no frame at all, not even from a client."""
         self.firewalled: set[str] = set()
         """Nodes whose gossip port replies to no SYN."""
+        self.port_errors: dict[tuple[str, int], OSError] = {}
+        """By node and port, why a `CheckPort` fails.  The other ports are open."""
+        self.port_checks: list[tuple[str, CheckPort]] = []
+        """Each `CheckPort`, with its sender."""
         self.has_second_lan = False
         """True if the kernels also reach each other on eth1, which no partition cuts.  Gossip uses eth0."""
         self.has_isolated_ports = has_isolated_ports
@@ -502,6 +507,8 @@ class SpeakerSimulation(Simulation):
                 self._ping_gossip_address(speaker, target)
             case PingNode(target):
                 self._ping_node(speaker, target)
+            case CheckPort():
+                self._check_port(speaker, effect)
             case ResolveNode(target):
                 self._send_control(speaker, target)
             case SendSelfCheck(query):
@@ -544,6 +551,13 @@ class SpeakerSimulation(Simulation):
         name = self._by_address[str(IPv4Address(target.address))]
         reply = PingReply.PORT_OPEN if self.hosts[name].running else PingReply.PORT_CLOSED
         self._ping_gossip_address(speaker, target, PingReply.ECHO if name in self.firewalled else reply)
+
+    def _check_port(self, speaker: Speaker, check: CheckPort) -> None:
+        self.port_checks.append((speaker.name, check))
+        name = self._by_address[check.address]
+        is_silent = not self._kernel_answers(name) or (speaker.name, name) in self.network.cut
+        error = TimeoutError() if is_silent else self.port_errors.get((name, check.port))
+        speaker.core.reboots.handle_result(check, error)
 
     def _kernel_answers(self, name: str) -> bool:
         return name not in self.dead_nodes and self.hosts[name].paused_until <= self.now

@@ -65,7 +65,7 @@ class OwnershipReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class AwayNodeUnreachable(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Reports that ARP requests for the VIPs of `owner`, whose speaker is away, get no reply."""
+    """Reports that `owner`, whose speaker is away, reboots, or that its VIPs get no ARP replies."""
 
     owner: str
 

@@ -113,7 +113,7 @@ class PeerProtocol:
                 return self._ownership.handle_verdicts(verdicts, now)
             case messages.ClientsFail(sender, ports):
                 return [FailingPorts(sender, ports)]
-            # A peer has found that this away node's VIPs get no ARP replies, so the node loses them.
+            # A peer has found that this away node reboots, or that its VIPs get no ARP replies.
             case messages.AwayNodeUnreachable(owner):
                 self._peers.mark_failed(owner)
             case messages.SilentSpeaker(name):
@@ -258,7 +258,7 @@ class PeerProtocol:
             yield _send(request.speakers, messages.ClientsFail(self._me, part))
 
     def fail_away_node(self, owner: str) -> list[Effect]:
-        """Make all speakers treat an away node as failed, because its VIPs are not reachable on the LAN."""
+        """Make all speakers treat an away node as failed: it reboots, or its VIPs get no ARP replies."""
         if owner not in self._peers.view.away:
             return []
         self._peers.mark_failed(owner)

@@ -5,6 +5,7 @@ peer stands in for its speaker with proxy ARP.  All speakers send it pings (`awa
 counts as failed if
 
 - its kernel is silent for 0.1 s, or for longer than a hiccup if the takeover must wait (`takeover_wait`),
+- it reboots (`reboots`),
 - `--stand-in-time` is over.  Each speaker counts from when it learned that the node is away,
 - it leaves the cluster: it is cordoned, not ready, shutting down or deleted, or the DaemonSet creates no new
   pod for it, for example because of a taint (`controlplane/cluster/missing_speakers.py`),

@@ -337,8 +337,8 @@ class AwayNodes:
     def mark_failed(self, name: str) -> None:
         """Let an away node lose its VIPs, although it may still work.
 
-        A stand-in responds for it, but the hosts on the LAN do not get these ARP replies.  A hiccup explains
-        that, so it must end first.
+        It reboots, or the hosts on the LAN do not get its stand-in's ARP replies.  A hiccup explains the
+        latter, so it must end first.
         """
         keeps_vips = name in self._names[_State.LOST] or name in self._names[_State.AWAY]
         if keeps_vips and name not in self._hiccups:

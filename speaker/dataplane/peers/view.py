@@ -163,7 +163,7 @@ class Peers:
             self.is_outdated |= self.away_nodes.handle_away_report(name, target, now)
 
     def mark_failed(self, name: str) -> None:
-        """Let an away node lose its VIPs, because ARP requests for them get no reply."""
+        """Let an away node lose its VIPs, because it reboots, or ARP requests for them get no reply."""
         self.away_nodes.mark_failed(name)
         self.is_outdated = True
 

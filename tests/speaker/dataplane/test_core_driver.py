@@ -11,22 +11,25 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 from ipaddress import ip_address
+from types import SimpleNamespace
 
 import pytest
 import trio
 
+from crier.net import kube_proxy
 from memberlist import Config, Joined, Node, State, Unreachable
-from speaker.dataplane import dataplane
+from speaker.dataplane import dataplane, main
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Excluded, Subnet
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata
-from speaker.dataplane.peers.pinger import FIRST_PINGS
+from speaker.dataplane.peers.pinger import FIRST_PINGS, PingReply, Target
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc import messages
-from speaker.ipc.messages import AskLan, ConnectionRules, DesiredState, Vip
+from speaker.ipc.messages import AskLan, ConnectionRules, DesiredState, KubeProxyState, Vip
+from speaker.node_shutdown import RebootCheck
 from tests.speaker.ownership_helpers import VIP
 from tests.tools.virtual import on_virtual_clock
 
@@ -118,6 +121,42 @@ async def test_the_speaker_of_a_cordoned_node_leaves_gossip_when_it_stops(plane)
     await plane.leave()
     assert plane.gossip.has_left
     assert not plane.gossip.published.stopping
+
+
+@pytest.mark.parametrize("ends", [True, False])
+async def test_a_speaker_leaves_gossip_if_kube_proxy_ends_before_the_peers_have_seen_it(
+    plane, monkeypatch, ends
+) -> None:
+    async def get(*_):
+        return kube_proxy.Reply("absent" if ends and plane.gossip.sent.stopping else "works")
+
+    monkeypatch.setattr(kube_proxy, "http_get", get)
+    await plane.handle(KubeProxyState(works=True))
+    await main._leave(plane, SimpleNamespace(stop=trio.lowlevel.checkpoint), RebootCheck())
+    assert plane.gossip.has_left == ends
+
+
+async def test_a_stand_in_checks_half_open_and_takes_the_vip_when_the_ports_close(plane, monkeypatch) -> None:
+    async def connect(address, port, timeout, *, half_open):
+        assert (address, half_open) == ("192.0.2.102", True)
+        return error
+
+    error = None
+    monkeypatch.setattr(dataplane, "find_connect_error", connect)
+    plane.core.peers.interfaces = LinkState(subnets=Subnets({Subnet.of(ADDRESS, 24): ("eth0",)}))
+    plane.pings.send = lambda *_, **__: None
+    plane.pings.take_replies = lambda: [(Target(ADDRESS, MAC), "eth0", PingReply.ECHO)]
+    plane.gossip.report_list_of_members()
+    await trio.sleep(1.0)
+    lost = plane.gossip.members["b"] = replace(plane.gossip.members["b"], reachable=False)
+    plane.gossip.report_event(Unreachable(lost))
+    await trio.sleep(1.0)
+    assert plane.core.peers.view.away == {"b"}
+    assert not plane.ownership.owns(VIP)
+
+    error = ConnectionRefusedError()
+    await trio.sleep(1.5)
+    assert plane.ownership.owns(VIP)
 
 
 async def test_a_speaker_responds_only_when_its_bpf_program_is_ready(plane) -> None:
