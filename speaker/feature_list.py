@@ -115,7 +115,7 @@ HANDOVERS: Final = FeatureEntry(
 SERVING: Final = FeatureEntry(
     "serving tests",
     "serving.feature:ServingTests",
-    # Even without `--serving-tests`, it passes orders on to a node that has lost the API server.
+    # Even without `--serving-tests`, it passes orders on, and reports failing clients for `--balance`.
     is_configured=lambda situation: situation.settings.membership,
     safe_state="this speaker tests no other node, and asks for no test; its verdicts expire",
 )

@@ -251,7 +251,7 @@ class Settings(CommonSettings):
         "--serving-tests",
         env="CRIER_SERVING_TESTS",
         default=True,
-        help="send test SYNs through other nodes, and move a VIP that fails only through its own node",
+        help="test a node whose clients fail, and move a VIP that fails only through that node",
     )
     balance: bool = flags.switch(
         "--balance",

@@ -200,7 +200,7 @@ speaker:
   metallbElection: false
   # move traffic off cordoned nodes and terminating pods, and VIPs to their pods; false: only off nodes that cannot serve it
   optionalMoves: true
-  # Test other nodes with SYNs, and move an address that fails only through its own node.
+  # Test a node whose clients fail, and move an address that fails only through that node.
   servingTests: true
   # target for the time from a node's failure until others take its VIPs, 10ms to 10s; below 100ms it needs keepConnections
   failoverTime: 100ms
