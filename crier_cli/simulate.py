@@ -262,7 +262,7 @@ def _find_later_move(
         return _LaterMove(why_not="its pods need this node")
     if due.why_not:
         return _LaterMove(why_not=due.why_not)
-    return _LaterMove(target=due.move.rank_targets(vip_counts)[0])
+    return _LaterMove(target=due.find_target(vip_counts))
 
 
 def _compare(before: Sequence[str], after: Sequence[str]) -> Outcome:

@@ -31,6 +31,7 @@ from crier.diagnosis.vips import VipLine
 from crier.election.candidate_list import Candidates, Tiers
 from crier.election.cluster_state import group_by_service
 from crier.election.moves import GroupMember, find_move, find_ready_nodes, keep_suitable_nodes
+from crier.election.ranking import ClusterFacts
 from crier.election.sessions import has_sessions
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
@@ -77,7 +78,14 @@ def find_moves(
         if move is not None and move.targets:  # a move is due, and some node may take the group
             failed = {node for key in group.services for node in failed_targets.get((key, owner), ())}
             # A target whose test has failed comes last.  `crier rebalance` tests it again.
-            target = min(move.rank_targets(counts), key=lambda node: node in failed)
+            target = min(
+                (
+                    each.name
+                    for each in move.rank(ClusterFacts(vip_counts=counts))
+                    if each.name in move.targets
+                ),
+                key=lambda node: node in failed,
+            )
             due.append(Relocation(group, owner, target, is_for_pods_or_cordon=True))
             counts.update({owner: -size, target: size})
         elif owner not in choices.leaving:

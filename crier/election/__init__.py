@@ -8,7 +8,8 @@ each other.  For the Service `web` with 192.0.2.10:
     subnets.py          but node-3 has no interface in 192.0.2.0/24.
     node_order.py       In which order?  node-2 first, because the controller has placed `web` there
     annotated_nodes.py  with the annotation `crier.dev/node`.
-    owner.py            Which one does it now?  node-2 is down, so node-1.
+    ranking.py          Which of them are doubtful, and so come last?  None.
+    owner.py            Which one does it now?  node-2 is down, so node-1; `move_causes.py` has that cause.
     moves.py            Should the VIP leave a node that works?  Yes, if node-1 is cordoned.
 
 `cluster_state.py` holds the objects that these rules read.

@@ -19,12 +19,14 @@ there:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from enum import Enum
+from itertools import chain
 from typing import NamedTuple
 
 from crier.election.candidates import ServiceOptions, find_nodes_allowed_by_endpoints
+from crier.election.ranking import ClusterFacts, Doubt, RankedNode, Reason, VipFacts, rank_nodes
 from crier.election.sessions import has_affinity, has_sessions
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
@@ -133,26 +135,46 @@ class Move(NamedTuple):
     targets: frozenset[str]
     """The nodes that may get the VIP.  Without any, an optional move does not happen."""
     ready_nodes: frozenset[str]
-    last_resorts: frozenset[str] = frozenset()
-    """The other nodes that could announce the VIP, such as cordoned ones, except the `avoided`."""
-    avoided: frozenset[str] = frozenset()
-    """The nodes that could announce it, but on which its clients got no replies after an earlier move."""
+    candidates: frozenset[str] = frozenset()
+    """The targets, and the last resorts for a VIP that cannot stay, such as cordoned nodes."""
+    doubts: tuple[Doubt, ...] = ()
+    """What the API says against these last resorts."""
     is_held_by_affinity: bool = False
     """True if it has no targets, because clients would lose the pods that ClientIP affinity gave them."""
     needs_idle_vip: bool = False
     """True if pods that stay have a port range, whose sessions connection persistence does not keep."""
 
-    def rank_targets(self, vip_counts: Mapping[str, int]) -> list[str]:
-        """Return the targets, best first: those with a ready pod, and then those with the fewest VIPs."""
-        return self._rank(self.targets, vip_counts)
+    def rank(
+        self, cluster: ClusterFacts, doubts: Iterable[Doubt] = (), tested_nodes: Container[str] = ()
+    ) -> list[RankedNode]:
+        """Return the candidates, best first.  `doubts`: what else speaks against nodes for these VIPs."""
+        vip = VipFacts(
+            sorted(self.candidates),
+            doubts=(*self.doubts, *doubts),
+            ready_nodes=self.ready_nodes,
+            tested_nodes=tested_nodes,
+        )
+        return list(rank_nodes(vip, cluster))
 
-    def rank_all_nodes(self, vip_counts: Mapping[str, int], failing: AbstractSet[str]) -> list[str]:
-        """Return all nodes for a VIP that cannot stay, best first.  `failing`: their test has failed."""
-        usable = self.rank_targets(vip_counts) + self._rank(self.last_resorts, vip_counts)
-        return sorted(usable, key=failing.__contains__) + self._rank(self.avoided, vip_counts)
 
-    def _rank(self, nodes: Iterable[str], vip_counts: Mapping[str, int]) -> list[str]:
-        return sorted(nodes, key=lambda name: (name not in self.ready_nodes, vip_counts.get(name, 0), name))
+def find_preferred_nodes(
+    tiers: Sequence[frozenset[str]], cluster: ClusterFacts, doubts: Iterable[Doubt] = (), owner: str = ""
+) -> frozenset[str] | None:
+    """Return `GroupMember.preferred`: the tier of the best node.  The speakers obey no placement outside it.
+
+    `owner`: the present node if it may keep the VIP.  No doubt takes a VIP out of the owner's tier.
+    """
+    if len(tiers) < 2:
+        return tiers[0] if tiers else None
+    vip = VipFacts([*chain(*tiers)], [*map(len, tiers)], doubts=doubts)
+    best = next((each.name for each in rank_nodes(vip, cluster._replace(vip_counts=None))), owner)
+    return next((tier for tier in tiers if best in tier or owner in tier), tiers[0])
+
+
+def list_avoided(services: Iterable[Service], now: float) -> list[Doubt]:
+    """Return the nodes that these Services avoid at this Unix time."""
+    avoided = (each for service in services for each in service.avoided_nodes if now < each.until)
+    return [Doubt(each.name, Reason.AVOIDED, each.until) for each in avoided]
 
 
 def find_move(
@@ -195,12 +217,15 @@ def _add_targets(
 ) -> Move:
     preferences = (member.preferred for member in group if member.preferred is not None)
     candidates = frozenset(nodes).intersection(*preferences) - {owner}
-    suitable = keep_suitable_nodes(
-        candidates & move.ready_nodes if move.reason is MoveReason.PODS else candidates, group, now
+    with_pods = move.ready_nodes if any(map(_needs_local_pod, group)) else candidates
+    doubts = (
+        *list_avoided((member.service for member in group), now),
+        *(Doubt(name, Reason.CORDONED) for name in candidates if nodes[name].leaving),
+        *(Doubt(name, Reason.POD_TERMINATING) for name in candidates - with_pods),
     )
-    targets = frozenset(name for name in suitable if not nodes[name].leaving)
-    avoided = candidates & _find_avoided_nodes(group, now)
-    return move._replace(targets=targets, last_resorts=candidates - targets - avoided, avoided=avoided)
+    wanted = candidates & move.ready_nodes if move.reason is MoveReason.PODS else candidates
+    targets = wanted.difference(doubt.name for doubt in doubts)
+    return move._replace(targets=targets, candidates=candidates, doubts=doubts)
 
 
 def _find_optional_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool) -> MoveReason | None:
@@ -221,14 +246,10 @@ def keep_suitable_nodes(nodes: frozenset[str], group: Sequence[GroupMember], now
     """Return those of the nodes that no Service avoids, and that have a ready pod of each Local Service."""
     for member in filter(_needs_local_pod, group):
         nodes &= find_ready_nodes(member.slices)
-    avoided = _find_avoided_nodes(group, now)
+    avoided = {doubt.name for doubt in list_avoided((member.service for member in group), now)}
     return nodes - avoided if avoided else nodes  # thousands of VIPs share one large set
 
 
 def _needs_local_pod(member: GroupMember) -> bool:
     is_announced = member.preferred is not None
     return is_announced and find_nodes_allowed_by_endpoints(member.service, member.slices) is not None
-
-
-def _find_avoided_nodes(group: Iterable[GroupMember], now: float) -> set[str]:
-    return {node for member in group for node in member.service.list_avoided_nodes(now)}

@@ -1,13 +1,14 @@
 """Elects the owner of a VIP among its candidates.  Speakers and the command `crier` use it.
 
+`ranking.py` orders the nodes, and this module decides whether the owner gives way to the first of them.
 `speaker/dataplane/ownership/decision.py` decides how the VIP moves to that node.
 
 The *owner* is the node that gets the packets for the VIP.  The *candidates* are the nodes that may own it,
 best first, and a *tier* is a group of equally preferred ones.  The VIP's *record* is the value in gossip that
 names its present owner.  `network_id` identifies the VIP's LAN.
 
-A move resets connections, so an owner that works stays, unless a node of a better tier can serve.  With the
-candidates (node-1, node-2, node-3) and the tiers (2, 1):
+A move resets connections, so an owner that works stays, unless a better tier has a node without a doubt.
+With the candidates (node-1, node-2, node-3) and the tiers (2, 1):
 
     recorded owner    state                                  result
     node-2            all nodes work                         node-2, although node-1 comes first
@@ -17,9 +18,25 @@ candidates (node-1, node-2, node-3) and the tiers (2, 1):
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Protocol
+from itertools import chain, takewhile
+from typing import Final, NamedTuple, Protocol
+
+from crier.election.move_causes import MoveCause
+from crier.election.ranking import (
+    TEST_RESULTS,
+    ClusterFacts,
+    Doubt,
+    RankedNode,
+    Reason,
+    VipFacts,
+    find_worst,
+    rank_nodes,
+    split_into_tiers,
+)
+
+_FAILED_TESTS: Final = Reason.FAILS_TESTS, Reason.MUST_LEAVE
 
 
 class _Judgement(Protocol):
@@ -35,9 +52,11 @@ class Nodes(Protocol):
     def hung(self) -> AbstractSet[str]:
         """The nodes whose kernel replies, but whose programs seem to stand still."""
 
-    @property
-    def flapping(self) -> AbstractSet[str]:
-        """The nodes that keep failing."""
+    def find_doubts(self, network_id: int) -> Mapping[str, Doubt]:
+        """Return the worst doubt about each node that has any."""
+
+    def is_reachable(self, node: str) -> bool:
+        """Return whether the node's speaker runs."""
 
     def can_get_packets(self, node: str, network_id: int) -> bool:
         """Return whether the node can get the packets for a VIP, even if its speaker is restarting."""
@@ -49,67 +68,134 @@ class Nodes(Protocol):
         """Return the result of the node's health checks, of kube-proxy and of the LAN."""
 
 
+class Choice(NamedTuple):
+    """The node that should own a VIP."""
+
+    node: str
+    reason: str
+    """A `Reason`."""
+    until: float = 0.0
+    """The Unix time at which the reason ends; 0 if that is not known."""
+    cause: MoveCause | None = None
+    """Why the VIP leaves its former owner; None if it stays, or is new."""
+
+
 def find_owner(
     nodes: Nodes,
-    candidates: Sequence[str],
+    vip: VipFacts,
     network_id: int = 0,
-    tiers: Sequence[int] = (),
     recorded_owner: str | None = None,
     *,
-    prefer_first: bool = False,
+    obeys_placement: bool = False,
+    must_leave: MoveCause | None = None,
     only_pod_node: str = "",
-) -> str | None:
+) -> Choice | None:
     """Return the node that should own a VIP; None if no candidate can respond for it.
 
-    `tiers`: the sizes of the tiers, in the order of `candidates`.  If empty, MetalLB's election applies: the
-    first available candidate owns the VIP.
-    `recorded_owner`: the node in the VIP's record, or None without a record.  This node keeps the VIP, unless
-    it cannot serve the VIP, or a node of a better tier can, and is not flapping.
-    `prefer_first`: True if the first candidate shall replace a working owner, even if it is flapping.
+    If the VIP has no tiers, MetalLB's election applies: the first available candidate owns the VIP.
+    `recorded_owner`: the node in the VIP's record, or None without a record.
+    `obeys_placement`: True if the placed node shall replace a working owner, even despite a doubt.
+    `must_leave`: the cause if a verdict takes the VIP from its owner.
     `only_pod_node`: the node that has all ready pods.  If it hangs, no other node could serve better.
     """
-    owner = _find_living_owner(nodes, candidates, network_id, recorded_owner)
-    # A node whose speaker is restarting still gets packets, but cannot send gratuitous ARP.  So it cannot
-    # take a VIP over.  Without a record, however, it may already be the owner, and stays eligible.
-    is_eligible = nodes.can_get_packets if recorded_owner is None else nodes.can_respond
-    hangs_with_all_pods = owner == only_pod_node and owner in nodes.hung
-    if hangs_with_all_pods:
-        return owner
-    if not tiers:
-        available = (name for name in candidates if name == owner or is_eligible(name, network_id))
-        return _elect_as_metallb(nodes, available)
-    if prefer_first and owner and _find_healthy(nodes, candidates[:1], network_id, nodes.can_respond):
-        return candidates[0]
-    best = _elect_by_tier(nodes, split_into_tiers(candidates, tiers), network_id, owner, is_eligible)
-    # If no node is known to be healthy, a move would reset connections for nothing.
-    return best or owner or find_responding_candidate(nodes, candidates, network_id)
+    election = _Election(nodes, vip, network_id, recorded_owner)
+    owner = election.find_living_owner()
+    if owner == only_pod_node and owner in nodes.hung:
+        return Choice(owner, Reason.READY_POD)
+    if not vip.tiers:
+        available = (name for name in vip.candidates if name == owner or election.can_take(name))
+        first = _elect_as_metallb(nodes, available)
+        cause = None if first == recorded_owner else election.explain_loss() or MoveCause.HASH
+        return Choice(first, Reason.HASH, cause=cause) if first else None
+    if owner is None:
+        best = next(election.rank(), None)
+        return _choose(best, election.explain_loss()) if best else None
+    if obeys_placement and owner != vip.placed_on and election.may_obey_placement():
+        return Choice(vip.placed_on, Reason.PLACED, cause=MoveCause.PLACED)
+    if cause := must_leave or election.explain_loss():
+        return election.replace_failing(owner, cause)
+    return election.keep_or_prefer(owner)
 
 
-def _elect_by_tier(
-    nodes: Nodes,
-    tiers: Iterable[Sequence[str]],
-    network_id: int,
-    owner: str | None,
-    is_eligible: Callable[[str, int], bool],
-) -> str | None:
-    """Return a node of the best tier in which one can serve.  Within that tier, the owner stays."""
-    owner_works = owner is not None and not _has_failed_check(nodes, owner, network_id)
-    held_down = nodes.flapping if owner_works else frozenset()
-    for tier in tiers:
-        if owner_works and owner in tier:
-            return owner
-        challengers = (name for name in tier if name not in held_down)
-        if healthy := _find_healthy(nodes, challengers, network_id, is_eligible):
-            return healthy
-    return None
+def _choose(node: RankedNode, cause: MoveCause | None) -> Choice:
+    return Choice(node.name, node.reason, node.until, cause)
 
 
-def _find_living_owner(
-    nodes: Nodes, candidates: Sequence[str], network_id: int, recorded: str | None
-) -> str | None:
-    """Return the recorded owner if it still gets packets, and still is a candidate."""
-    is_alive = recorded and nodes.can_get_packets(recorded, network_id)
-    return recorded if is_alive and recorded in candidates else None
+class _Election(NamedTuple):
+    """The steps of `find_owner` for one VIP."""
+
+    nodes: Nodes
+    vip: VipFacts
+    network_id: int
+    recorded_owner: str | None
+
+    def _can_serve(self, name: str) -> bool | None:
+        return self.nodes.check_serving(name, self.network_id).can_serve
+
+    def can_take(self, name: str) -> bool:
+        # A node whose speaker is restarting still gets packets, but cannot send gratuitous ARP.  So it cannot
+        # take a VIP over.  Without a record, however, it may already be the owner, and stays eligible.
+        is_eligible = self.nodes.can_get_packets if self.recorded_owner is None else self.nodes.can_respond
+        return is_eligible(name, self.network_id)
+
+    def rank(self) -> Iterator[RankedNode]:
+        return rank_nodes(self.vip, ClusterFacts(self.nodes.find_doubts(self.network_id), self.can_take))
+
+    def find_living_owner(self) -> str | None:
+        """Return the owner if it still gets packets, and still is a candidate."""
+        owner = self.recorded_owner
+        # After a restart of all speakers, the placed node has the VIP, whatever has happened to that node.
+        if owner is None and self.vip.tiers and self._can_serve(self.vip.placed_on):
+            owner = self.vip.placed_on
+        is_alive = owner and self.nodes.can_get_packets(owner, self.network_id)
+        return owner if is_alive and owner in self.vip.candidates else None
+
+    def explain_loss(self) -> MoveCause | None:
+        """Return why the former owner cannot keep the VIP; None if it can, or there was none."""
+        if not (former := self.recorded_owner or self.vip.placed_on):
+            return None
+        if not self.nodes.is_reachable(former) and not self.nodes.can_get_packets(former, self.network_id):
+            return MoveCause.OWNER_FAILED
+        if former not in self.vip.candidates:
+            return MoveCause.NO_CANDIDATE
+        return MoveCause.UNHEALTHY if self._can_serve(former) is False else None
+
+    def may_obey_placement(self) -> bool:
+        """Return whether the placed node serves the VIP, and no preference would draw the VIP on at once."""
+        placed_on = self.vip.placed_on
+        if placed_on not in self.vip.candidates or not self.nodes.can_respond(placed_on, self.network_id):
+            return False
+        has_failed = any(each.name == placed_on and each.reason in _FAILED_TESTS for each in self.vip.doubts)
+        return (
+            bool(self._can_serve(placed_on))
+            and not has_failed
+            and self.keep_or_prefer(placed_on).node == placed_on
+        )
+
+    def replace_failing(self, owner: str, cause: MoveCause) -> Choice:
+        """Return the first node that is known to do better.  Any other move resets connections in vain."""
+        doubt = find_worst(self.vip.doubts).get(owner) if self._can_serve(owner) is not False else None
+        doubt = doubt or Doubt(owner, Reason.UNHEALTHY)
+        better = (
+            each for each in self.rank() if each.severity < doubt.severity and self._can_serve(each.name)
+        )
+        return _choose(best, cause) if (best := next(better, None)) else _choose(doubt, None)
+
+    def keep_or_prefer(self, owner: str) -> Choice:
+        """Return the working owner, unless a better tier has a node without a doubt."""
+        stays = Choice(owner, Reason.PLACED if owner == self.vip.placed_on else Reason.STAYS)
+        tiers = split_into_tiers(self.vip.candidates, self.vip.tiers)
+        if not (preferred := set(chain(*takewhile(lambda tier: owner not in tier, tiers)))):
+            return stays
+        best = next((each for each in self.rank() if each.name in preferred), None)
+        if best is None:
+            return stays
+        # After failed tests, a preference could draw the VIP on to a node that nobody has tested.
+        holds = [each for each in self.vip.doubts if each.reason in (*TEST_RESULTS, Reason.MUST_LEAVE)]
+        if obstacles := [best, *holds] if best.severity else holds:
+            ends = [each.until for each in obstacles]
+            return Choice(owner, Reason.WAITS, max(ends) if all(ends) else 0.0)
+        return _choose(best, MoveCause.PREFERRED)
 
 
 def _elect_as_metallb(nodes: Nodes, available: Iterable[str]) -> str | None:
@@ -129,45 +215,3 @@ def _elect_as_metallb(nodes: Nodes, available: Iterable[str]) -> str | None:
 def find_only_node(names: Collection[str]) -> str:
     """Return the name if there is exactly one, as for `only_pod_node`; otherwise ""."""
     return next(iter(names)) if len(names) == 1 else ""
-
-
-def _has_failed_check(nodes: Nodes, name: str, network_id: int) -> bool:
-    """Return whether a node is known to be unhealthy.  One whose checks have no result yet is not."""
-    return nodes.check_serving(name, network_id).can_serve is False
-
-
-def _find_healthy(
-    nodes: Nodes, names: Iterable[str], network_id: int, is_eligible: Callable[[str, int], bool]
-) -> str | None:
-    """Return the first eligible node that has passed its health checks."""
-    for name in names:
-        if is_eligible(name, network_id) and nodes.check_serving(name, network_id).can_serve:
-            return name
-    return None
-
-
-def find_responding_candidate(nodes: Nodes, candidates: Iterable[str], network_id: int) -> str | None:
-    """Return the first candidate whose speaker can respond, if possible on a healthy node.
-
-    A health check can be wrong, so a node that has failed one is still better than no node.
-    """
-    first_unchecked = first_failed = None
-    for name in candidates:
-        if nodes.can_respond(name, network_id):
-            can_serve = nodes.check_serving(name, network_id).can_serve
-            if can_serve:
-                return name
-            if can_serve is None:
-                first_unchecked = first_unchecked or name
-            else:
-                first_failed = first_failed or name
-    return first_unchecked or first_failed
-
-
-def split_into_tiers(candidates: Sequence[str], tiers: Sequence[int]) -> Iterator[Sequence[str]]:
-    """Yield the tiers, given their sizes.  Candidates beyond these sizes form a last tier."""
-    start = 0
-    for size in (*tiers, len(candidates)):
-        if tier := candidates[start : start + size]:
-            yield tier
-        start += size

@@ -29,6 +29,7 @@ from typing import Final, Literal, TypeVar
 import msgspec
 
 from bgp_lite.errors import Explanation
+from crier.election.ranking import Doubt
 from crier.ops.containment import Failure
 from crier.ops.silences import RecentSilences
 
@@ -83,6 +84,10 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     """True if the node replies to pings, but its speaker has vanished without announcing its stop."""
     flapping: bool = False
     """True if the node keeps failing, so that no VIP returns to it until its hold-down ends."""
+    doubt: str = ""
+    """The code of the reason for which the node comes last for all VIPs, such as `cordoned`; "" if none."""
+    doubt_until: float = 0.0
+    """The Unix time at which that reason ends; 0 if that is not known."""
 
 
 class CandidateGroup(msgspec.Struct, frozen=True):
@@ -153,6 +158,14 @@ class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
     """The Services that this node announces with the VIP."""
     why: str = ""
     """Why this speaker has begun to respond for the VIP."""
+    cause: str = ""
+    """The same as a code, such as `owner_failed`; "" if the speaker has taken the VIP from no other node."""
+    reason: str = ""
+    """The code of the reason for which the owner has the VIP, such as `placed`; "" if it is not known."""
+    reason_until: float = 0.0
+    """The Unix time at which that reason ends; 0 if that is not known."""
+    doubts: tuple[Doubt, ...] = ()
+    """The nodes that come last for this VIP alone, each with the code of the reason."""
     rule: CandidateRule | None = None
     """In the view `all`, instead of `candidates`."""
     unable: frozenset[str] = frozenset()

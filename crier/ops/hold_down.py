@@ -78,4 +78,8 @@ class FlappingNodes:
             if now > hold_down.failed_at + 2 * MAX_HOLD:  # the node may have been deleted
                 del self._hold_downs[name]
         self.names = frozenset(name for name, each in self._hold_downs.items() if each.is_flapping)
-        self.due_at = min((self._hold_downs[name].ends_at for name in self.names), default=math.inf)
+        self.due_at = min(map(self.find_end, self.names), default=math.inf)
+
+    def find_end(self, name: str) -> float:
+        """Return when the hold-down of one of `names` ends; infinity while the node is down."""
+        return self._hold_downs[name].ends_at

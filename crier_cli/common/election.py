@@ -24,7 +24,8 @@ from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptio
 from crier.election.cluster_state import ClusterView, Configuration, find_announcing_nodes, group_by_service
 from crier.election.moves import GroupMember, Move, MoveReason, find_move, find_ready_nodes
 from crier.election.own_addresses import without_foreign_addresses
-from crier.election.owner import find_owner, split_into_tiers
+from crier.election.owner import find_owner
+from crier.election.ranking import ClusterFacts, Doubt, Reason, VipFacts, split_into_tiers
 from crier.election.shared_addresses import SharedAddresses
 from crier.election.unready_senders import UnreadySenders
 from crier.inspect.cluster import ClusterState
@@ -58,6 +59,10 @@ class DueMove(NamedTuple):
     """Its `targets` are only those that can get the VIPs now."""
     why_not: str = ""
     """Why the VIPs stay, if there is no such target."""
+
+    def find_target(self, vip_counts: Mapping[str, int]) -> str:
+        ranked = self.move.rank(ClusterFacts(vip_counts=vip_counts))
+        return next(each.name for each in ranked if each.name in self.move.targets)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +109,10 @@ class Election:
         # Such nodes get no VIP.  Whether the owner loses one depends on tests that only speakers can run.
         shunned = {*self.speakers.hung, *self._find_failing_nodes(decision)}.difference([present])
         speakers = replace(self.speakers, hung=shunned)
-        return find_owner(speakers, decision.candidates, decision.network_id, decision.tiers, present) or ""
+        choice = find_owner(
+            speakers, VipFacts(decision.candidates, decision.tiers), decision.network_id, present
+        )
+        return choice.node if choice else ""
 
     def _find_failing_nodes(self, decision: ServiceDecision) -> set[str]:
         return {node for node, vips in self.failing_vips.items() if {*decision.addresses}.intersection(vips)}
@@ -160,7 +168,10 @@ class Election:
         if move is None or not elected:
             return []
         failing = set(self.failed_targets.get((decision.service, drained), ()))
-        return [node for node in move.rank_all_nodes(vip_counts, failing) if node not in move.avoided]
+        ranked = move.rank(
+            ClusterFacts(vip_counts=vip_counts), (Doubt(node, Reason.FAILS_TESTS) for node in failing)
+        )
+        return [each.name for each in ranked if each.reason != Reason.AVOIDED]
 
     def _make_member(self, decision: ServiceDecision) -> GroupMember:
         key = decision.service

@@ -9,7 +9,7 @@ from typing import Final
 
 from crier.diagnosis.diagnose import diagnose
 from crier.election.cluster_state import Configuration
-from crier.election.owner import split_into_tiers
+from crier.election.ranking import split_into_tiers
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.endpoints import Endpoint, EndpointSlice

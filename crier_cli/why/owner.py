@@ -108,7 +108,7 @@ class OwnerExplainer:
         if due.why_not:
             return f"{reason}, but {due.why_not}"
         vip_counts = Counter(self._election.owners.values())
-        target = due.move.rank_targets(vip_counts)[0]  # prefers a ready pod, then the fewest addresses
+        target = due.find_target(vip_counts)
         verb = "follow" if due.move.reason is MoveReason.PODS else f"move to {target}"
         if due.move.needs_idle_vip:
             harm = "a move would break the sessions that use its port range"

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from msgspec.structs import replace
+
 from crier.election.moves import find_ready_nodes, loses_vips_with_speaker
 from crier.ops import logs
 from speaker.controlplane.bgp.controller import BgpController
@@ -49,15 +51,22 @@ class StateSender:
         """Send the plan if it has changed."""
         if self._must_keep_previous_state():
             return
-        plan, before = self._planner.plan, self.desired_state
-        leaving = self._list_leaving_nodes()
-        # `claimed`: VIPs that another speaker reports as a host's own address, which ARP must verify.
-        parts = (self._bgp.bfd_peers, leaving, plan.grouped, self._facts.find_vips_to_verify(plan))
-        if before is not None and (before.bfd, before.leaving, before.grouped, before.claimed) == parts:
+        plan = self._planner.plan
+        state = DesiredState(
+            self.generation,
+            vips=(),  # all are in `plan.grouped`, where VIPs share the lists of nodes
+            bfd=self._bgp.bfd_peers,
+            leaving=self._list_leaving_nodes(),
+            grouped=plan.grouped,
+            claimed=self._facts.find_vips_to_verify(plan),
+            cordoned=tuple(
+                sorted(name for name, node in self._watches.nodes.objects.items() if node.leaving)
+            ),
+        )
+        if state == self.desired_state:
             return
         self.generation += 1
-        # (): no VIP lists its own nodes.  All are in `plan.grouped`, where VIPs share the lists of nodes.
-        self.desired_state = DesiredState(self.generation, (), *parts)
+        self.desired_state = replace(state, generation=self.generation)
         self._send(self.desired_state)
         self._on_sent()
         log.info("desired_state_sent", generation=self.generation, vips=len(plan.grouped.vips))

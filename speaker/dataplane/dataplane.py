@@ -196,6 +196,7 @@ class DataPlane:
                 self._perform(self.core.set_bpf_program(message, trio.current_time()))
 
     async def _apply_desired_state(self, state: DecodedState) -> None:
+        state.epoch = time.time() - trio.current_time()
         self.l2.vip_subnets = state.vip_subnets
         self.l2.set_vips(state.vip_text_by_bytes)
         decisions_before = self.ownership.decision_count
@@ -244,7 +245,7 @@ class DataPlane:
 
     def get_state(self, *, join: bool) -> bytes:
         """Return the owners of the VIPs, encoded for gossip's exchange of the full state (push/pull)."""
-        return self.core.peer_protocol.get_state(join=join)
+        return self.core.peer_protocol.get_state(trio.current_time(), join=join)
 
     async def merge_state(self, state: bytes) -> None:
         try:

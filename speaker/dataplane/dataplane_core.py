@@ -167,6 +167,7 @@ class DataPlaneCore:
             self.peers.away_nodes.next_deadline(),
             self.reboots.next_deadline(),
             self.peers.flapping.due_at,
+            self.peers.doubts.next_deadline(),
             self.own.interfaces.carrier.next_deadline(),
             self.own.link_hiccups.due_at,
             self.ownership.next_deadline(),
@@ -179,7 +180,7 @@ class DataPlaneCore:
         if now >= self.ownership.frame_count_due_at:
             yield Command.READ_FRAME_COUNTER
         yield from self._ping_nodes(now)
-        if now >= self.peers.flapping.due_at:
+        if now >= min(self.peers.flapping.due_at, self.peers.doubts.next_deadline()):
             yield from self._refresh_peers(now)
         if now >= self.own.interfaces.carrier.next_deadline():
             yield Command.READ_LINKS
@@ -258,13 +259,16 @@ class DataPlaneCore:
         # are applied in batches, the list must cover old and new VIPs.  If it covered only the new ones, a
         # node that has lost its interface would seem to work again, and take an old VIP beside its new owner.
         self.own.network_ids.append(state.network_ids)
+        doubts = self.peers.doubts
+        doubts.epoch = state.epoch
+        self.ownership.set_epoch(state.epoch)
         yield from self._publish_metadata(clock())
         yield from self._apply_vips(state, clock)
         self.own.network_ids = [state.network_ids]
         yield from self._publish_metadata(clock())
         self.self_checks.check_vips_that_nodes_list_as_own(state.claimed, clock())
-        if self._has_gossip and self.peers.leaving != state.leaving:
-            self.peers.leaving = state.leaving
+        if self._has_gossip and (self.peers.leaving, doubts.cordoned) != (state.leaving, state.cordoned):
+            self.peers.leaving, doubts.cordoned = state.leaving, state.cordoned
             yield from self._refresh_peers(clock())
 
     def _apply_vips(self, state: DecodedState, clock: Callable[[], float]) -> Effects:
@@ -482,6 +486,9 @@ class DataPlaneCore:
             yield Snapshot.VIPS
         if self.peers.view is not self._handled_view:
             yield from self._handle_new_view(now)
+        if self.ownership.failing_nodes != self.peers.doubts.failing:
+            self.peers.doubts.failing = frozenset(self.ownership.failing_nodes)
+            yield from self._refresh_peers(now)
 
     def _route(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
         """Pass each effect to the driver or to the self-checks.  Frames leave before gossip messages do."""
@@ -526,6 +533,7 @@ class DataPlaneCore:
         yield from self._update_pinged_addresses()
         self._reminders.handle_view(before, view, now)
         self.reboots.handle_view(before.away, view, now)
+        yield from self.peer_protocol.tell_flapping_nodes(before, now)
         for name in sorted(view.away - before.away):  # a switch may drop the replies of the stand-in
             self.self_checks.check_vip_of_away_node(name, now)
 

@@ -87,6 +87,9 @@ class DecodedState:
     """Number of nodes in the cluster.  It shows the cluster's size before gossip does."""
     leaving: frozenset[str] = frozenset()
     """The nodes that are leaving the cluster."""
+    cordoned: frozenset[str] = frozenset()
+    epoch: float = 0.0
+    """The Unix time at which the data plane's clock was 0."""
     claimed: tuple[str, ...] = ()
     """The VIPs that another node lists as its own addresses.  ARP requests must verify that."""
     changed: tuple[str, ...] | None = None
@@ -154,6 +157,7 @@ class DesiredStateDecoder:
         """
         state.generation, state.claimed = message.generation, message.claimed
         state.leaving, state.node_count = frozenset(message.leaving), len(message.grouped.nodes)
+        state.cordoned = frozenset(message.cordoned)
         cluster = msgspec.structs.replace(message.grouped, vips=())
         has_same_nodes = cluster == self._cluster
         if not has_same_nodes:
@@ -192,7 +196,7 @@ class DesiredStateDecoder:
         if not {vip.address for vip in message.vips}.issubset(message.addresses):
             raise MessageError("a changed VIP is missing in the list of addresses")
         state.generation, state.changed = message.generation, message.addresses
-        state.leaving, state.claimed = previous.leaving, previous.claimed
+        state.leaving, state.cordoned, state.claimed = previous.leaving, previous.cordoned, previous.claimed
         state.entries, state.vip_text_by_bytes = previous.entries.copy(), previous.vip_text_by_bytes.copy()
         state.kinds, state.node_count = previous.kinds.copy(), previous.node_count
         for address in message.addresses:

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
+from crier.election.ranking import ClusterFacts, Doubt, Reason, find_worst
 from speaker.ipc.messages import MemberStatus
 
 ALL_BUT: Final = (1 << 32) - 1
@@ -77,9 +78,13 @@ class Availability:
     hung: AbstractSet[str] = frozenset()
     """The away nodes whose speaker has vanished seconds ago without a word.  Their pods may hang, too."""
     flapping: AbstractSet[str] = frozenset()
-    """The nodes that keep failing.  They can serve, but draw no VIP away from a node that works."""
+    """The nodes that this speaker itself has seen fail again and again."""
     crashed: AbstractSet[str] = frozenset()
     """The away nodes whose speaker has ended without a word.  They keep each VIP that passes its tests."""
+    doubts: tuple[Doubt, ...] = ()
+    """What speaks against nodes that have passed their own checks: a cordon, a failing VIP, or flapping."""
+    _worst_doubts: dict[int, Mapping[str, Doubt]] = field(default_factory=dict, init=False, compare=False)
+    """The results of `find_doubts`."""
 
     @property
     def working_nodes(self) -> AbstractSet[str]:
@@ -108,6 +113,26 @@ class Availability:
     def can_take_over(self, node: str, network_id: int) -> bool:
         """Return whether the node's speaker runs, and the node has passed its own health checks."""
         return self.can_respond(node, network_id) and self.check_serving(node, network_id) is Serving.YES
+
+    def list_facts(self, network_id: int) -> ClusterFacts:
+        """Return the facts for a planned move, which goes only to a node that `can_take_over`."""
+        return ClusterFacts(self.find_doubts(network_id), lambda node: self.can_take_over(node, network_id))
+
+    def find_doubts(self, network_id: int) -> Mapping[str, Doubt]:
+        """Return the worst doubt about each node in a network, for `crier.election.ranking`."""
+        if network_id not in self._worst_doubts:
+            in_networks = (node for node, _ in (*self.unheard, *self.cut_off, *self.missing))
+            results = {
+                node: self.check_serving(node, network_id).can_serve
+                for node in {*in_networks, *self.without_kube_proxy, *self.hung}
+            }
+            failed = (
+                Doubt(node, Reason.UNCONFIRMED if can_serve is None else Reason.UNHEALTHY)
+                for node, can_serve in results.items()
+                if not can_serve
+            )
+            self._worst_doubts[network_id] = find_worst((*self.doubts, *failed))
+        return self._worst_doubts[network_id]
 
     def _find_lan_fault(self, node: str, network_id: int) -> Serving | None:
         if (node, network_id) in self.missing:
@@ -171,6 +196,7 @@ class Availability:
             away=select(lambda member: member.away),
             hung=select(lambda member: member.hung),
             crashed=select(lambda member: member.crashed),
+            doubts=tuple(Doubt(each.name, each.doubt, each.doubt_until) for each in available if each.doubt),
             flapping=select(lambda member: member.flapping),
             without_kube_proxy=select(lambda member: member.lacks_kube_proxy),
             kube_proxy_failed=select(lambda member: member.kube_proxy_failed),

@@ -44,6 +44,7 @@ def add_candidates(
         subnets=group.subnets,
         untried=vip.untried,
         only_pod_node=vip.only_pod_node,
+        doubts=vip.doubts,
         placed_on=placed_on if is_in_force and placed_on != candidates[0] else "",
     )
 

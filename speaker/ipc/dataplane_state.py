@@ -12,6 +12,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
 from crier.election.owner import find_owner
+from crier.election.ranking import TEST_RESULTS, Doubt, VipFacts
 from speaker.ipc.availability import Availability, Serving
 from speaker.ipc.connectivity import Connectivity, Side
 from speaker.ipc.messages import (
@@ -30,7 +31,6 @@ from speaker.ipc.messages import (
     VipStatuses,
 )
 from speaker.ipc.sorted_vips import find_entries, replace_entries
-from speaker.ipc.verdicts import Outcome
 
 
 @dataclass(slots=True)
@@ -160,11 +160,14 @@ class DataPlaneState:
     def vip_statuses(self) -> tuple[VipStatus, ...]:
         return self.vips.vips if self.vips is not None else ()
 
+    def list_doubts(self, addresses: Iterable[str]) -> list[Doubt]:
+        """Return what speaks against nodes for these VIPs alone, such as their failed tests."""
+        statuses = (each for address in addresses for each in find_entries(self.vip_statuses, address))
+        return [doubt for status in statuses for doubt in status.doubts]
+
     def list_failed_nodes(self, addresses: Iterable[str]) -> set[str]:
         """Return the nodes on which one of these VIPs fails the serving tests, or did so lately."""
-        statuses = (each for address in addresses for each in find_entries(self.vip_statuses, address))
-        verdicts = (verdict for status in statuses for verdict in status.verdicts)
-        return {each.node for each in verdicts if each.outcome in (Outcome.FAILS, Outcome.RECOVERED)}
+        return {each.name for each in self.list_doubts(addresses) if each.reason in TEST_RESULTS}
 
     def should_report_vip(self, vip: Vip) -> bool:
         """Return True if this speaker should report a problem with a VIP.
@@ -175,7 +178,8 @@ class DataPlaneState:
         owners = {state.owner for state in find_entries(self.vip_statuses, vip.address)}
         others = [name for name in vip.candidates if name not in owners]
         # `candidates` are the nodes that may own the VIP, and `network_id` identifies its LAN.
-        return self.hello.node in owners | {find_owner(self.availability, others, vip.network_id)}
+        successor = find_owner(self.availability, VipFacts(others), vip.network_id)
+        return self.hello.node in owners | {successor.node if successor else None}
 
     def should_report_node(self, node: str, speakers: AbstractSet[str] = frozenset()) -> bool:
         """Return True if this speaker should report a problem with a node.

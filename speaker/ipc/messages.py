@@ -23,6 +23,7 @@ from typing import Annotated, Final, NamedTuple, TypeAlias
 import msgspec
 
 from bgp_lite.errors import Explanation
+from crier.election.ranking import Doubt, VipFacts
 from crier.ops.containment import Failure
 from crier.ops.silences import RecentSilences
 from speaker.ipc.connectivity import Connectivity
@@ -106,11 +107,18 @@ class Vip(msgspec.Struct, frozen=True, gc=False):
     """The node that has all ready pods of the Services, if any.  It keeps the VIP in a hiccup or a hang."""
     placed_on: str = ""
     """The node that the controller has chosen, if its tier or its pods keep it from being the first."""
+    doubts: tuple[Doubt, ...] = ()
+    """What speaks against some nodes for this VIP.  The control plane lists the avoided nodes, also expired
+    ones.  The data plane drops these, and adds its verdicts."""
 
     @property
     def placement(self) -> str:
         """The node that the controller has chosen.  It may be no candidate at the moment."""
         return self.placed_on or self.candidates[0]
+
+    @property
+    def facts(self) -> VipFacts:
+        return VipFacts(self.candidates, self.tiers, self.placement if self.tiers else "", self.doubts)
 
 
 class NodeGroup(msgspec.Struct, frozen=True):
@@ -141,9 +149,10 @@ class GroupedVip(msgspec.Struct, frozen=True, gc=False, array_like=True):
     not_on: tuple[str, ...] = ()
     """Nodes of the group that are no candidates."""
     in_subnet: bool = False
-    """See `Vip`; the same for `untried` and `only_pod_node`."""
+    """See `Vip`; the same for the fields below."""
     untried: bool = False
     only_pod_node: str = ""
+    doubts: tuple[Doubt, ...] = ()
 
 
 class GroupedVips(msgspec.Struct, frozen=True):
@@ -195,6 +204,8 @@ class DesiredState(_Message, frozen=True):
     """The VIPs of a speaker in Kubernetes."""
     claimed: tuple[str, ...] = ()
     """Sorted VIPs that another speaker reports as a host's own address.  Self-checks soon verify that."""
+    cordoned: tuple[str, ...] = ()
+    """Like `leaving`, but also with the nodes that keep their VIPs while their speaker restarts."""
 
 
 class DesiredStateChanges(_Message, frozen=True):
@@ -225,6 +236,7 @@ class LazyDesiredState(_Message, frozen=True, tag="desiredstate"):
     leaving: tuple[str, ...] = ()
     grouped: LazyGroupedVips = LazyGroupedVips()
     claimed: tuple[str, ...] = ()
+    cordoned: tuple[str, ...] = ()
 
 
 class Seeds(_Message, frozen=True):
@@ -391,6 +403,9 @@ class MemberStatus(msgspec.Struct, frozen=True):
     crashed: bool = False
     """True if the node is away, and its speaker has ended without announcing its stop."""
     obeys_verdicts: bool = False
+    doubt: str = ""
+    """Why the node comes last for all VIPs, although it has passed its own checks: a `Reason`."""
+    doubt_until: float = 0.0
 
 
 class Members(_Message, frozen=True):
@@ -453,6 +468,13 @@ class VipStatus(msgspec.Struct, frozen=True, gc=False):
     """True if that self-check got no reply, but proves nothing: no other node replies on its LAN either."""
     verdicts: tuple[NodeVerdict, ...] = ()
     """This field is not a part of `/status`."""
+    reason: str = ""
+    """Why the owner has the VIP: a `Reason`.  "" while the VIP is on its way to another node."""
+    reason_until: float = 0.0
+    doubts: tuple[Doubt, ...] = ()
+    """What speaks against some nodes for this VIP alone."""
+    cause: str = ""
+    """The code of `why`: a `MoveCause`; "" if this speaker has taken the VIP from no other node."""
 
 
 class VipStatuses(_Message, frozen=True):

@@ -112,7 +112,7 @@ class Speaker(Delegate):
         return self.core.failover.for_member(node)
 
     def local_state(self, join: bool) -> bytes:
-        return self.core.peer_protocol.get_state(join=join)
+        return self.core.peer_protocol.get_state(self._simulation.now, join=join)
 
     def merge_remote_state(self, state: bytes, join: bool) -> None:
         self._simulation.at(0.0, partial(self._simulation.merge, self, state))

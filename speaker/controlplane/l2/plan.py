@@ -33,7 +33,7 @@ from crier.election.candidates import (
     select_nodes,
 )
 from crier.election.cluster_state import ClusterView, Configuration, parse_status_addresses
-from crier.election.moves import find_cordoned_nodes, find_ready_nodes
+from crier.election.moves import find_cordoned_nodes, find_ready_nodes, list_avoided
 from crier.election.node_order import sort_by_metallb_hash
 from crier.election.owner import find_only_node
 from crier.election.reasons import Limit, NotAnnounceable, Obstacle, find_pool_or_obstacle
@@ -385,6 +385,7 @@ class L2Planner:
                 only_on=only_on,
                 untried=text in untried,  # the controller still replaces it if another host has it
                 only_pod_node=find_only_node(pod_nodes),
+                doubts=tuple(list_avoided([service], now=0)),  # the data plane drops those that expire
             )
             for text in texts
         )

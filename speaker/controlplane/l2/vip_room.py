@@ -17,6 +17,7 @@ ROOM: Final = MAX_FRAME - 4 * 1024 * 1024
 """Bytes for the VIPs in one message.  The rest is for the lists of nodes that VIPs share, and for BFD."""
 _OVERHEAD: Final = 32
 """Bytes of an encoded VIP in addition to its texts."""
+_DOUBT_OVERHEAD: Final = 48
 _HEAD: Final = 3
 """Bytes in front of each text."""
 
@@ -82,4 +83,5 @@ def size_of(vip: GroupedVip) -> int:
     # All its strings: two addresses, and the names of Services and nodes.
     nodes = (vip.placed_on, vip.only_pod_node, *(vip.only_on or ()), *vip.not_on)
     texts = (vip.address, vip.hashed, *vip.services, *nodes)
-    return _OVERHEAD + sum(map(len, texts)) + _HEAD * len(texts)
+    doubts = sum(_DOUBT_OVERHEAD + len(doubt.name) for doubt in vip.doubts)
+    return _OVERHEAD + sum(map(len, texts)) + _HEAD * len(texts) + doubts

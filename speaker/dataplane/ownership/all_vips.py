@@ -108,6 +108,8 @@ class Ownership:
         self._unannounced: WorkQueue[Series] = WorkQueue()
         """The VIPs whose gratuitous ARP must start again or, while they are muted, stop."""
         self._verdict_timers = TimerQueue()
+        """When the next verdict or other doubt about each VIP expires."""
+        self._failing = verdicts.FailingNodes()
         self.unreported_vips: set[str] = set()
         """The VIPs whose state may have changed.  The report to the control plane empties this set."""
 
@@ -121,6 +123,10 @@ class Ownership:
     def trust_candidates(self) -> None:
         """Respond for a VIP without other candidates even before gossip has reached a peer."""
         self._context.knows_all_candidates = True
+
+    def set_epoch(self, epoch: float) -> None:
+        """Set the Unix time at which `now` was 0."""
+        self._context.epoch = epoch
 
     def announce_all(self, series: Series) -> None:
         """Let `tick` repeat the gratuitous ARP of all VIPs that this node owns."""
@@ -270,20 +276,23 @@ class Ownership:
             or self._election.is_witness(vip.entry)
         )
 
-    def handle_verdicts(self, news: Iterable[NodeVerdict], now: float) -> list[Effect]:
-        """Obey what this speaker or a peer has found out about some VIPs."""
+    def handle_verdicts(
+        self, news: Iterable[NodeVerdict], now: float, *, are_copies: bool = False
+    ) -> list[Effect]:
+        """Obey what this speaker or a peer has found out.  `are_copies`: they may be older than the known."""
         for verdict in news:
-            if (vip := self._vips.get(verdict.address)) is not None:
-                verdicts.store(vip, verdict, now)
-                self._review_verdicts(vip, now)
+            vip = self._vips.get(verdict.address)
+            if vip is None or (are_copies and any(each.node == verdict.node for each, _ in vip.verdicts)):
+                continue
+            verdicts.store(vip, verdict, now)
+            self._review_verdicts(vip, now)
         return self._decide_batch(now)
 
     def _review_verdicts(self, vip: VipState, now: float) -> None:
         """Drop a VIP's expired verdicts, and queue a decision with the others."""
         vip.verdicts = tuple((verdict, until) for verdict, until in vip.verdicts if now < until)
-        if vip.verdicts:
-            self._verdict_timers.set(vip.address, min(until for _, until in vip.verdicts))
-        self._decide_later([vip.address], Cause(verdicts.explain_move(vip) or "the results of tests changed"))
+        self._failing.update(vip)
+        self._decide_later([vip.address], Cause(verdicts.explain_move(vip) or "a doubt began or ended"))
 
     def update_node_addresses(self, addresses: Mapping[str, str], now: float) -> list[Effect]:
         """Apply the addresses that this node has itself, each with its interface.
@@ -437,6 +446,17 @@ class Ownership:
         return self._election.peers
 
     @property
+    def failing_nodes(self) -> AbstractSet[str]:
+        """The nodes on which some VIP fails its tests."""
+        return self._failing.names
+
+    def list_lasting_verdicts(self, now: float) -> Iterator[NodeVerdict]:
+        """Yield the failures and recoveries, each with the rest of its lifetime, for a new speaker."""
+        return (
+            each for vip in self._vips.values() if vip.verdicts for each in verdicts.copy_lasting(vip, now)
+        )
+
+    @property
     def has_joined(self) -> bool:
         """True once this speaker has reached a peer, or has waited long enough for one."""
         return self._context.has_joined
@@ -528,6 +548,9 @@ class Ownership:
         vip = self._vips.get(address)
         return vip is None or self._election.is_witness(vip.entry)
 
+    def count_speakers_after(self, node: str) -> int:
+        return self._election.count_speakers_after(node)
+
     def select_interfaces(self, entries: Sequence[Vip]) -> Interfaces:
         """Return the interfaces on which this speaker would respond for a VIP with these entries."""
         return self._context.select_interfaces(entries)
@@ -579,6 +602,8 @@ class Ownership:
     def _advance(self, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
         self.unreported_vips.add(vip.address)
         machine.advance(self._context, vip, cause, now, effects)
+        if vip.verdicts or vip.entry.doubts:
+            self._verdict_timers.set(vip.address, verdicts.find_next_expiry(vip, self._context.epoch))
 
     def _handle(self, vip: VipState, event: Input, now: float, effects: list[Effect]) -> None:
         """React to a frame, message or timer, and decide again if the reaction returns a reason to."""
@@ -613,6 +638,8 @@ class Ownership:
         machine.remove(self._context, vip, now, effects)
         del self._vips[vip.address]
         self._verdict_timers.drop(vip.address)
+        vip.verdicts = ()
+        self._failing.update(vip)
         if vip.record is not None:
             # If the VIP returns, a record that starts at version 1 would lose against the peers' records.
             self._unknown_vip_records.put(vip.address, vip.record.next_without_owner(), now)

@@ -40,6 +40,8 @@ class Context:
         """Until when peers may still send their records to this speaker, which has just started."""
         self.knows_all_candidates = False
         """True if the candidates come from the API, so that gossip cannot bring further ones."""
+        self.epoch = 0.0
+        """The Unix time at which `now` was 0."""
         self.budget = FrameBudget()
         self.subnets = Subnets()
         self.node_addresses: Mapping[str, str] = {}

@@ -29,6 +29,7 @@ from typing import Final
 
 import msgspec
 
+from crier.election.owner import Choice
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.election import WITNESSES, OwnerElection
 from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME
@@ -136,6 +137,8 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     lists it as unreachable.
     """
 
+    choice: Choice | None = None
+    """The result of the election, with its reason."""
     desired_node: str | None = None
     """The node that should have the VIP."""
     desired_node_is_away: bool = False
@@ -146,6 +149,8 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     """The speaker that should respond."""
     turn: int = 0
     """Number of peers that get the chance to respond before this speaker."""
+    has_better_node: bool = False
+    """True if this node is doubtful, and another one should replace the failed owner."""
     may_stand_in: bool = False
     """True if the owner is away on this node's LAN, and no candidate's speaker can stand in."""
     is_only_candidate: bool = False
@@ -259,7 +264,7 @@ def _respond_or_stand_in(facts: Facts, why: str) -> Decision:
 
 def _decide_while_responding(facts: Facts, why: str) -> Decision:
     """Decide whether a responder with the highest record continues, hands the VIP over, or releases it."""
-    if not facts.owner_works and facts.may_start:
+    if not facts.owner_works and facts.may_start and not facts.has_better_node:
         # This speaker stands in for a node that has failed.  Take over at once: no node gets the packets now.
         return Decision(Result.RESPOND, facts.me, why)
     is_useless_stand_in = facts.desired_node_is_away and not (facts.desired_node_is_on_lan or facts.may_start)
@@ -355,7 +360,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     # Skip the election if this speaker may not take the VIP anyway.  It reaches few peers then, so the search
     # for a working candidate would be slow.
     if vip.is_responding or record.speaker == me or now >= facts.stays_out_until:
-        _add_election(facts, context, vip, election.find_desired_node(vip))
+        _add_election(facts, context, vip, election.choose_owner(vip))
         if vip.is_responding or (facts.may_start and not facts.responder_runs):
             _add_partition(facts, context, vip, now)
     if facts.may_start and _may_still_get_record(context, vip, now):
@@ -389,10 +394,13 @@ def _may_still_get_record(context: Context, vip: VipState, now: float) -> bool:
     return has_just_started and any(election.list_able_to_respond(vip.entry, without=election.me))
 
 
-def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: str | None) -> None:
+def _add_election(facts: Facts, context: Context, vip: VipState, choice: Choice | None) -> None:
     """Add which node should own the VIP, which speaker should respond, and this speaker's turn."""
     election = context.election
-    facts.desired_node = desired_node
+    facts.choice = choice
+    facts.desired_node = desired_node = choice.node if choice else None
+    if vip.is_responding and not facts.owner_works and desired_node not in (None, facts.me):
+        facts.has_better_node = election.is_doubtful(facts.me, vip.entry)
     if desired_node is not None and desired_node in election.peers.away:
         facts.desired_node_is_away = True
         interfaces = context.select_own_interfaces(vip)

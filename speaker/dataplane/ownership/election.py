@@ -1,7 +1,7 @@
 """Tracks which speakers and nodes work, and elects the node that should own a VIP.  Does no I/O.
 
 `Ownership` passes each new view of the gossip members to `update`, which says what has changed.  Each
-decision about a VIP then asks `find_desired_node` and `elect_speaker`.  No vote is needed:
+decision about a VIP then asks `choose_owner` and `elect_speaker`.  No vote is needed:
 speakers with the same view get the same result.
 
 For example, 192.0.2.10 has the *candidates* node-1, node-2 and node-3: the nodes that may own it, best first.
@@ -36,14 +36,16 @@ from typing import Final
 
 from msgspec import Struct
 
-from crier.election.owner import find_owner, find_responding_candidate
+from crier.election.move_causes import MoveCause
+from crier.election.owner import Choice, find_owner
+from crier.election.ranking import ClusterFacts, Reason, rank_nodes
 from crier.ops.text import short_list
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.ownership import verdicts
 from speaker.dataplane.ownership.lan_activity import LanActivity
 from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME, NodeHistory, is_on_lan
 from speaker.dataplane.ownership.provisional import ProvisionalTakeovers
-from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.ownership.state import Responding, VipState
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.view import PeerView
@@ -77,8 +79,8 @@ class MembershipChange(Struct, frozen=True):
     """Away nodes that have begun to count as hung."""
     hiccup_over: AbstractSet[str] = frozenset()
     """Nodes whose speaker is still missing after their hiccup time."""
-    hold_down_over: AbstractSet[str] = frozenset()
-    """Nodes that no longer count as flapping."""
+    doubts_changed: AbstractSet[str] = frozenset()
+    """Nodes that have begun or ceased to be doubtful."""
     test_results_changed: AbstractSet[str] = frozenset()
     """Nodes whose tests of kube-proxy or of the LAN have changed their result."""
     forgotten: AbstractSet[str] = frozenset()
@@ -87,7 +89,7 @@ class MembershipChange(Struct, frozen=True):
     """
 
     def __bool__(self) -> bool:
-        may_get_vips = self.returned or self.hold_down_over
+        may_get_vips = self.returned or self.doubts_changed
         return bool(self.may_have_lost_vips or may_get_vips or self.test_results_changed or self.forgotten)
 
     @property
@@ -103,7 +105,7 @@ class MembershipChange(Struct, frozen=True):
             ("no answer from {}", self.hiccup_over),
             ("{} lost or gained an interface", self.interfaces_changed),
             ("{} failed or passed a test of kube-proxy or of the LAN", self.test_results_changed),
-            ("{} has stopped flapping", self.hold_down_over),
+            ("the doubts about {} have changed", self.doubts_changed),
             ("gossip has removed {}", self.forgotten),
         ):
             if names:
@@ -135,6 +137,8 @@ class OwnerElection:
         self.peers = PeerView(frozenset({me}) if has_gossip else None)
         self.history = NodeHistory(me)
         """When this speaker lost and regained each node."""
+        self._ended_stand_ins: AbstractSet[str] = frozenset()
+        """The nodes that were away and have lost their VIPs, although their kernel may still reply."""
         self._last_taken_from: str | None = None
         self._last_takeover_interfaces: Interfaces = None
         self._takeovers_blocked_until = LONG_AGO
@@ -165,16 +169,20 @@ class OwnerElection:
         interfaces_changed = {name for name, _ in before.unable.items() ^ peers.unable.items()}
         if before.own_link_hiccups != peers.own_link_hiccups:
             interfaces_changed.add(self.me)
+        kernel_silent = no_longer_away & (peers.in_hiccup | peers.down)
+        ended = {name for name in no_longer_away if name in peers.leaving or name not in kernel_silent}
+        if ended or self._ended_stand_ins:
+            self._ended_stand_ins = ((ended | self._ended_stand_ins) & peers.members.keys()) - peers.reachable
         return MembershipChange(
             lost=lost,
             returned=returned,
             interfaces_changed=interfaces_changed,
             no_longer_away=no_longer_away - returned,
-            kernel_silent=no_longer_away & (peers.in_hiccup | peers.down),
+            kernel_silent=kernel_silent,
             leaving=no_longer_away & peers.leaving,
             hung=peers.hung - before.hung,
             hiccup_over=before.in_hiccup - peers.in_hiccup - peers.reachable,
-            hold_down_over=before.flapping - peers.flapping,
+            doubts_changed={doubt.name for doubt in {*before.doubts} ^ {*peers.doubts}},
             test_results_changed=peers.list_changed_test_results(before),
             # `abilities` has a key for each speaker that gossip knows, alive or dead.
             forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else none,
@@ -291,9 +299,18 @@ class OwnerElection:
         """Return the candidate whose speaker should respond for the VIP; None if none can."""
         if not vip.tiers:  # without tiers, the election is MetalLB's, which ignores the nodes' health checks
             return next(self.list_able_to_respond(vip, without), None)
-        others = (name for name in vip.candidates if name != without)
-        # The first that can respond, preferring nodes that pass their tests of kube-proxy and of the LAN.
-        return find_responding_candidate(self.peers, others, vip.network_id)
+
+        def can_take(name: str) -> bool:
+            return name != without and self.can_respond(name, vip)
+
+        cluster = ClusterFacts(self.peers.find_doubts(vip.network_id), can_take)
+        return next((each.name for each in rank_nodes(vip.facts, cluster)), None)
+
+    def is_doubtful(self, node: str, vip: Vip) -> bool:
+        is_known = node in self.peers.find_doubts(vip.network_id) or any(
+            each.name == node for each in vip.doubts
+        )
+        return is_known and bool(vip.tiers)
 
     def count_speakers_after(self, node: str) -> int:
         """Return how many running speakers lie between a node and this one, in the ring of their names."""
@@ -309,17 +326,19 @@ class OwnerElection:
 
     def would_keep(self, vip: Vip) -> bool:
         """Return whether this node would remain the owner of a VIP that it has just taken over."""
-        return find_owner(self.peers, vip.candidates, vip.network_id, vip.tiers, self.me) == self.me
+        choice = find_owner(self.peers, vip.facts, vip.network_id, self.me)
+        return choice is not None and choice.node == self.me
 
-    def find_desired_node(self, state: VipState) -> str | None:
+    def choose_owner(self, state: VipState) -> Choice | None:
         """Return the node that should own a VIP; None if none can.
 
         Normally the owner in the record keeps the VIP.  The placed node replaces it in two cases: the
         placement has changed since the takeover, or this node's takeover is only provisional.
         """
         vip, verdict = state.entry, state.verdict_on_owner
-        if verdict and (successor := verdicts.find_successor(state)) and self.can_respond(successor, vip):
-            return successor
+        must_leave = verdicts.find_cause(state) if verdict else None
+        if must_leave and (successor := verdicts.find_successor(state)) and self.can_respond(successor, vip):
+            return Choice(successor, Reason.PASSED_TEST, cause=must_leave)
         peers = self.peers
         if verdict and verdict.outcome is Outcome.SERVES and verdict.node in peers.crashed:
             peers = replace(peers, hung=peers.hung - {verdict.node})
@@ -328,17 +347,25 @@ class OwnerElection:
         # Of two nodes, neither ever has a majority, and each takes the other for the one that flaps.
         may_be_own_fault = self.provisional.was_lan_silent or vip.placement not in self.peers.flapping
         is_provisional = owner == self.me and state.address in self.provisional and may_be_own_fault
-        prefer_first = vip.placement == vip.candidates[0] and (has_new_placement or is_provisional)
-        # The owner also loses the VIP if it cannot serve it, or if a node of a better tier can.
         return find_owner(
             peers,
-            vip.candidates,
+            vip.facts,
             vip.network_id,
-            vip.tiers,
             owner,
-            prefer_first=prefer_first,
+            obeys_placement=has_new_placement or is_provisional,
+            must_leave=must_leave,
             only_pod_node=vip.only_pod_node,
         )
+
+    def explain_takeover(self, state: VipState, choice: Choice | None) -> str:
+        """Return the `MoveCause` for which this node takes a VIP now; "" if it is the owner already."""
+        former = state.record.node if state.record is not None else None
+        if former == self.me:
+            return state.phase.cause if isinstance(state.phase, Responding) else ""
+        if choice is None or choice.cause is None:
+            return MoveCause.HANDED_OVER if former else ""
+        has_stand_in_ended = choice.cause is MoveCause.OWNER_FAILED and former in self._ended_stand_ins
+        return MoveCause.STAND_IN_ENDED if has_stand_in_ended else choice.cause
 
 
 @lru_cache(maxsize=1)

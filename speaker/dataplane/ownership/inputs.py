@@ -191,7 +191,8 @@ class Inputs:
         may_choose = query.speaker in leaving and (
             election.me not in leaving or election.would_keep(vip.entry)
         )
-        if may_choose or election.me in (election.find_desired_node(vip), election.elect_speaker(vip.entry)):
+        choice = election.choose_owner(vip)
+        if may_choose or election.me in (choice and choice.node, election.elect_speaker(vip.entry)):
             self._timers.set(vip.address, self._now + OFFER_DELAY, HandoverOffer(query.speaker, vip.record))
 
     def _handle_reply(self, vip: VipState, reply: ReplyReceived) -> Cause | None:

@@ -35,7 +35,8 @@ def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float
     is_reached_by_gossip = facts.responder_runs and facts.responder_runs_until == NEVER
     if is_reached_by_gossip and ignores_queries(election, responder):
         # MetalLB's speaker stops silently as soon as its election names another node.
-        facts.responder_runs = election.find_desired_node(vip) == responder
+        choice = election.choose_owner(vip)
+        facts.responder_runs = choice is not None and choice.node == responder
         # `turn` counts the peers that may start before this speaker.  The elected one must get its chance.
         facts.turn = max(facts.turn, 1)
     # `node_stays`: this speaker stops, and expects a peer to do proxy ARP for its node without being asked.

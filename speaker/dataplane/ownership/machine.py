@@ -83,8 +83,8 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     was_owned, returned_peers = isinstance(vip.phase, Owned), cause.returned
     # Services that share the address may differ in their candidate nodes; choose whose candidates count.
     vip.entry = election.choose_entry(vip.entries)
-    if vip.verdicts:
-        vip.entry = verdicts.rank_candidates(vip, vip.entry)
+    if vip.verdicts or vip.entry.doubts:
+        vip.entry = verdicts.update_doubts(vip, now, context.epoch)
     if vip.probed_until == LONG_AGO and (cause.trigger is Trigger.NEW_ADDRESS or context.is_untried(vip)):
         vip.probed_until = now + PROBES * context.probe_interval + MAX_PROBE_DELAY
     for _ in range(MAX_STEPS):
@@ -125,7 +125,7 @@ def remove(context: Context, vip: VipState, now: float, effects: list[Effect]) -
 def _remember(step: Step, now: float) -> None:
     """Store the decided owner, and since when this speaker has waited for a peer that should respond."""
     vip = step.vip
-    vip.owner = step.decision.owner
+    vip.owner, vip.choice = step.decision.owner, step.facts.choice
     if step.decision.result is not Result.AWAIT_TURN:
         vip.awaits_turn_since = None
     elif vip.awaits_turn_since is None:
@@ -202,14 +202,16 @@ class Actions:
         self._enter(vip, IDLE)
 
     def _make_phase(self, kind: type[Phase], step: Step) -> Phase:
-        vip, before, _, decision = step
+        vip, before, facts, decision = step
         if kind is Idle:
             return IDLE
         if kind is Waiting:
             return Waiting(PendingQueries(decision.queried, decision.until))
         if kind is HandingOver:
             assert isinstance(before, Responding)
-            return HandingOver(interfaces=before.interfaces, why=before.why, node=vip.stand_in_for)
+            return HandingOver(
+                interfaces=before.interfaces, why=before.why, cause=before.cause, node=vip.stand_in_for
+            )
         interfaces = self._context.select_own_interfaces(vip)
         if kind is Probing:
             return Probing(interfaces, PROBES)
@@ -218,7 +220,9 @@ class Actions:
         if kind is StandingIn:
             assert decision.owner is not None
             return StandingIn(interfaces=interfaces, why=decision.why, node=decision.owner)
-        return Owned(interfaces=interfaces, why=decision.why)
+        return Owned(
+            interfaces=interfaces, why=decision.why, cause=self._election.explain_takeover(vip, facts.choice)
+        )
 
     def _enter(self, vip: VipState, phase: Phase) -> None:
         self._timers.drop(vip.address)

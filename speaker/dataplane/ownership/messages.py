@@ -16,8 +16,10 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
+from crier.ops.hold_down import MAX_HOLD
 from speaker.dataplane.ownership.record import MAX_RECORDS, RecordGroup
 from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS
+from speaker.dataplane.peers.doubts import MAX_REPORTED
 from speaker.dataplane.peers.metadata import AwayNode
 from speaker.ipc.messages import TcpPort
 from speaker.ipc.verdicts import NodeVerdict
@@ -27,6 +29,7 @@ MAX_ADDRESSES: Final = 64
 MAX_RECORDS_PER_DATAGRAM: Final = 32
 """Lower than `MAX_ADDRESSES`, because records also contain names."""
 MAX_VERDICTS_PER_DATAGRAM: Final = 8
+MAX_VERDICTS_IN_PUSH_PULL: Final = 1024
 MAX_PORTS_PER_DATAGRAM: Final = 20
 MAX_SIZE: Final = 32 * MAX_RECORDS
 """Largest size of the records of a push/pull in bytes.  Other messages have at most `MAX_DATAGRAM`."""
@@ -36,6 +39,8 @@ _MAGIC: Final = b"\xc1crier\x02"
 """First bytes of each message, which distinguish it from those of other programs.  No msgpack value begins
 with 0xC1."""
 
+_Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=253)]
+_HoldTime: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=int(MAX_HOLD))]
 _Addresses: TypeAlias = Annotated[
     tuple[Annotated[bytes, msgspec.Meta(min_length=4, max_length=16)], ...],
     msgspec.Meta(max_length=MAX_ADDRESSES),
@@ -84,6 +89,10 @@ class Records(msgspec.Struct, frozen=True, array_like=True, tag=5):
     groups: Annotated[tuple[RecordGroup, ...], msgspec.Meta(max_length=MAX_RECORDS)]
     away: Annotated[tuple[AwayNode, ...], msgspec.Meta(max_length=MAX_AWAY_REPORTS)] = ()
     """Nodes that work without their speakers: those in the records, or all in a push/pull."""
+    verdicts: Annotated[tuple[NodeVerdict, ...], msgspec.Meta(max_length=MAX_VERDICTS_IN_PUSH_PULL)] = ()
+    """For a speaker that starts: the failures that it has missed.  Earlier releases ignore this field."""
+    flapping: Annotated[dict[_Name, _HoldTime], msgspec.Meta(max_length=MAX_REPORTED)] = {}
+    """The same for the nodes that keep failing, each with the rest of its hold-down in seconds."""
 
 
 class VipRepliesMissing(msgspec.Struct, frozen=True, array_like=True, tag=6):
@@ -120,7 +129,7 @@ class Verdicts(msgspec.Struct, frozen=True, array_like=True, tag=9):
 class ClientsFail(msgspec.Struct, frozen=True, array_like=True, tag=10):
     """Asks for a test, because clients of these ports get no SYN-ACK.  Earlier releases ignore it."""
 
-    sender: Annotated[str, msgspec.Meta(max_length=253)]
+    sender: _Name
     ports: Annotated[tuple[TcpPort, ...], msgspec.Meta(max_length=MAX_PORTS_PER_DATAGRAM)]
 
 

@@ -31,11 +31,12 @@ from speaker.dataplane.ownership.effects import (
     SendRecord,
     StartResponding,
 )
+from speaker.dataplane.ownership.election import WITNESSES
 from speaker.dataplane.ownership.record import Record, group_records, ungroup_records
 from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS
 from speaker.dataplane.peers.metadata import AwayNode
 from speaker.dataplane.peers.pinger import Target
-from speaker.dataplane.peers.view import Peers
+from speaker.dataplane.peers.view import Peers, PeerView
 from speaker.ipc.messages import AskForTests, FailingPorts
 from speaker.ipc.verdicts import NodeVerdict
 
@@ -102,7 +103,7 @@ class PeerProtocol:
             case messages.Records(sender, groups):
                 # The away nodes come first.  Otherwise their VIPs would seem to have no owner that works.
                 # That costs a new view of the peers, so it happens only if the message names some.
-                effects = self._handle_away_nodes(message, now) if message.away else []
+                effects = self._handle_node_reports(message, now) if message.away or message.flapping else []
                 # The Unix time limits the versions, so that absurd ones are rejected.
                 return effects + self._handle_records(ungroup_records(groups, unix_time), sender or None, now)
             case messages.OwnershipQuery():
@@ -147,7 +148,9 @@ class PeerProtocol:
         effects = self._ownership.handle_reply(confirmed, speaker, now, responds=True)
         return effects + self._ownership.handle_reply(denied, speaker, now, responds=False)
 
-    def _handle_away_nodes(self, message: messages.Records, now: float) -> list[Effect]:
+    def _handle_node_reports(self, message: messages.Records, now: float) -> list[Effect]:
+        self._peers.doubts.handle_report(message.flapping.items(), now)
+        self._peers.is_outdated |= bool(message.flapping)
         self._peers.handle_away_reports(
             ((node.name, Target(node.address, node.mac)) for node in message.away), now
         )
@@ -166,13 +169,20 @@ class PeerProtocol:
 
     # ------------------------------------------------------------------------------------- push/pull
 
-    def get_state(self, *, join: bool) -> bytes:
+    def get_state(self, now: float, *, join: bool) -> bytes:
         """Encode the records and the away nodes for a push/pull.  `join`: a speaker has just started."""
         records: dict[bytes, Record] = {}
         if join or len(self.vip_text_by_bytes) <= MAX_PUSH_PULL_VIPS:
             records = {ip_to_bytes(address): record for address, record in self._ownership.records()}
-        away = self._list_away(self._peers.view.away)
-        return messages.encode(messages.Records(sender="", groups=group_records(records), away=away))
+        verdicts = self._ownership.list_lasting_verdicts(now) if join else ()
+        state = messages.Records(
+            sender="",
+            groups=group_records(records),
+            away=self._list_away(self._peers.view.away),
+            verdicts=tuple(islice(verdicts, messages.MAX_VERDICTS_IN_PUSH_PULL)),
+            flapping=self._peers.doubts.make_report(self._peers.flapping, now) if join else {},
+        )
+        return messages.encode(state)
 
     def merge_state(
         self, state: bytes, clock: Callable[[], float], unix_time: float
@@ -180,7 +190,9 @@ class PeerProtocol:
         """Handle a peer's push/pull, one batch of records at a time.  Raises BadPeerMessage."""
         message = messages.decode(state, messages.MAX_SIZE)
         if isinstance(message, messages.Records):
-            yield self._handle_away_nodes(message, clock())
+            yield self._handle_node_reports(message, clock())
+            # Before the records, or a preferred node that fails would ask for its VIP.
+            yield self._ownership.handle_verdicts(message.verdicts, clock(), are_copies=True)
             records = ungroup_records(message.groups, unix_time)
             while part := tuple(islice(records, BATCH_SIZE)):
                 yield self._handle_records(part, None, clock())
@@ -251,6 +263,19 @@ class PeerProtocol:
         while part := tuple(islice(left, messages.MAX_VERDICTS_PER_DATAGRAM)):
             yield [_send(sorted(self._peers.view.record_keepers), messages.Verdicts(part))]
             yield self._ownership.handle_verdicts(part, clock())
+
+    def tell_flapping_nodes(self, before: PeerView, now: float) -> Iterator[SendGossip]:
+        """Tell each node that has just returned if it flaps.  Otherwise it would rank itself as before."""
+        view = self._peers.view
+        returned = [
+            name
+            for name in sorted(view.flapping)
+            if view.is_reachable(name) and not before.is_reachable(name)
+        ]
+        hold_downs = self._peers.doubts.make_report(self._peers.flapping, now) if returned else {}
+        for name in returned:
+            if name in hold_downs and self._ownership.count_speakers_after(name) < WITNESSES:
+                yield _send([name], messages.Records(self._me, (), flapping={name: hold_downs[name]}))
 
     def ask_for_tests(self, request: AskForTests) -> Iterator[SendGossip]:
         left = iter(request.ports)

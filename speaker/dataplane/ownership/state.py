@@ -11,12 +11,13 @@ the packets, and the *responder*, which replies to ARP.  When the VIP must move 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final, TypeAlias
 
 from msgspec import Struct
 
+from crier.election.owner import Choice
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.ownership.handover import PendingQueries
 from speaker.dataplane.ownership.record import Record
@@ -60,6 +61,8 @@ class Responding:
     interfaces: Interfaces
     why: str
     """The reason for which this speaker has started to respond, for logs."""
+    cause: str = ""
+    """The `MoveCause` for which this node has taken the VIP over."""
     queries: PendingQueries | None = None
     """The open ownership queries: to the successor, or to a legacy speaker that may respond, too."""
     reacted_to_frame_at: float = LONG_AGO
@@ -201,6 +204,8 @@ class VipState:
     """When this speaker last kept the VIP against a second owner, by writing a higher record."""
     responder_heard_at: float = LONG_AGO
     """When a responder that gossip counts as unreachable sent the record, which shows that it runs."""
+    choice: Choice | None = field(default=None, compare=False)
+    """The result of the last election, for the status."""
     owner: str | None = None
     """The node that has the VIP, or will have it soon; None if no candidate works.  `machine` sets it."""
     awaits_turn_since: float | None = None

@@ -5,16 +5,28 @@ All speakers get the verdicts, so the VIP moves in an ordinary handover, which n
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterator
+from collections.abc import Set as AbstractSet
+from math import inf
 from typing import Final
 
 from msgspec.structs import replace
 
+from crier.election.move_causes import MoveCause
+from crier.election.ranking import Doubt, Reason
 from speaker.dataplane.ownership.state import VipState
 from speaker.ipc.messages import Vip
 from speaker.ipc.verdicts import FAILS_TESTS, NodeVerdict, Outcome
 
 MAX_VERDICTS: Final = 8
 """Largest number of verdicts that are kept about one VIP."""
+_DOUBTS: Final = {
+    Outcome.FAILS: Reason.FAILS_TESTS,
+    Outcome.RECOVERED: Reason.RECOVERING,
+    Outcome.MUST_LEAVE: Reason.MUST_LEAVE,
+}
+_CAUSES: Final = {Outcome.FAILS: MoveCause.FAILED_TESTS, Outcome.MUST_LEAVE: MoveCause.MISSED_ORDER}
 _REASONS_TO_MOVE: Final = {
     Outcome.FAILS: FAILS_TESTS,
     Outcome.MUST_LEAVE: "its speaker had missed a change in the API",
@@ -26,26 +38,63 @@ def store(vip: VipState, verdict: NodeVerdict, now: float) -> None:
     vip.verdicts = (*others, (verdict, now + verdict.lifetime))[-MAX_VERDICTS:]
 
 
-def rank_candidates(vip: VipState, entry: Vip) -> Vip:
-    """Return the entry with the nodes last that must not have the VIP.
+def copy_lasting(vip: VipState, now: float) -> Iterator[NodeVerdict]:
+    for verdict, until in vip.verdicts:
+        if verdict.outcome in (Outcome.FAILS, Outcome.RECOVERED) and now < until:
+            yield replace(verdict, lifetime=int(until - now))
 
-    All other nodes form one tier, or a preference could draw the VIP on to a node that nobody has tested.
-    """
-    verdicts = [each for each, _ in vip.verdicts if each.outcome not in (Outcome.SERVES, Outcome.ORDER)]
-    if not verdicts or not entry.tiers:  # MetalLB's election knows no verdicts
-        return entry
-    unfit = {each.node for each in verdicts if each.outcome in _REASONS_TO_MOVE}
-    if (about_owner := vip.verdict_on_owner) and not about_owner.successor:
-        unfit.discard(about_owner.node)
-    candidates = tuple(sorted(entry.candidates, key=unfit.__contains__))
-    fit_count = sum(name not in unfit for name in candidates)
-    return replace(entry, candidates=candidates, tiers=(fit_count,), placed_on=entry.placement)
+
+class FailingNodes:
+    """An index of the nodes on which some VIP fails its tests."""
+
+    def __init__(self) -> None:
+        self._by_address: dict[str, list[str]] = {}
+        self._counts = Counter[str]()
+
+    @property
+    def names(self) -> AbstractSet[str]:
+        return self._counts.keys()
+
+    def update(self, vip: VipState) -> None:
+        self._counts -= Counter(self._by_address.pop(vip.address, ()))
+        if nodes := [each.node for each, _ in vip.verdicts if each.outcome is Outcome.FAILS]:
+            self._by_address[vip.address] = nodes
+            self._counts.update(nodes)
+
+
+def update_doubts(vip: VipState, now: float, epoch: float) -> Vip:
+    """Return the VIP's entry with the doubts that hold now.  `epoch`: the Unix time at which `now` was 0."""
+    avoided = (doubt for doubt in vip.entry.doubts if now < doubt.until - epoch)
+    # Testers renew the other verdicts, so only a recovery has a known end.
+    tested = (
+        Doubt(
+            each.node,
+            _DOUBTS[each.outcome],
+            float(round(epoch + until)) if each.outcome is Outcome.RECOVERED else 0.0,
+        )
+        for each, until in vip.verdicts
+        if each.outcome in _DOUBTS
+    )
+    return replace(vip.entry, doubts=(*avoided, *tested))
+
+
+def find_next_expiry(vip: VipState, epoch: float) -> float:
+    """Return the time at which one of the VIP's verdicts or avoided nodes expires."""
+    avoided = (doubt.until - epoch for doubt in vip.entry.doubts if doubt.reason == Reason.AVOIDED)
+    return min((*(until for _, until in vip.verdicts), *avoided), default=inf)
+
+
+def find_cause(vip: VipState) -> MoveCause | None:
+    """Return the cause if a verdict takes the VIP from its owner."""
+    verdict = vip.verdict_on_owner
+    # MetalLB's election, without tiers, knows no verdicts.
+    return _CAUSES.get(verdict.outcome) if verdict and verdict.successor and vip.entry.tiers else None
 
 
 def find_successor(vip: VipState) -> str:
     """Return the node to which a verdict moves the VIP; "" if there is none."""
     verdict = vip.verdict_on_owner
-    if verdict is None or verdict.outcome not in _REASONS_TO_MOVE or not vip.entry.tiers:
+    if verdict is None or not find_cause(vip):
         return ""
     # An owner that has lost the API server may not know that the successor is a candidate.
     is_eligible = verdict.outcome is Outcome.MUST_LEAVE or verdict.successor in vip.entry.candidates

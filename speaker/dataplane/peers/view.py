@@ -25,6 +25,7 @@ from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import AwayNodes
+from speaker.dataplane.peers.doubts import NodeDoubts
 from speaker.dataplane.peers.mac_table import MemberMacs
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.dataplane.peers.peer import Peer
@@ -121,6 +122,7 @@ class Peers:
         self.interfaces = LinkState()
         self.own_link_hiccups: frozenset[int] = frozenset()
         self.flapping = FlappingNodes()
+        self.doubts = NodeDoubts()
         self._settled_at: dict[str, float] = {}
         """For each peer that has just returned or lost an interface, when a further loss is a new failure."""
         self.own_addresses: AbstractSet[bytes] = frozenset()
@@ -227,8 +229,9 @@ class Peers:
             self.away_nodes.update((), self.leaving | self._with_outdated_shares, now)
         before, self.is_outdated, self.view = self.view, False, self._make_view()
         self._count_failures(before, now)
-        if self.flapping.names != self.view.flapping:
-            self.view = replace(self.view, flapping=self.flapping.names)
+        doubts = self.doubts.list_doubts(self.flapping, now)
+        if (self.flapping.names, doubts) != (self.view.flapping, self.view.doubts):
+            self.view = replace(self.view, flapping=self.flapping.names, doubts=doubts)
         return self.view
 
     def _count_failures(self, before: PeerView, now: float) -> None:
@@ -368,6 +371,7 @@ class Peers:
             down=frozenset(self.away_nodes.down),
             own_link_hiccups=self.own_link_hiccups,
             flapping=self.flapping.names,
+            doubts=self.view.doubts,
             hung=self.away_nodes.hung,
             crashed=self.away_nodes.crashed,
         )

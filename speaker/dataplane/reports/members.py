@@ -71,6 +71,11 @@ class MemberReport:
                 lacks_kube_proxy=name in peers.without_kube_proxy,
                 kube_proxy_failed=name in peers.kube_proxy_failed,  # the lack is no short interruption
             )
+        for doubt in peers.doubts:
+            if status := statuses.get(doubt.name):
+                statuses[doubt.name] = msgspec.structs.replace(
+                    status, doubt=doubt.reason, doubt_until=doubt.until
+                )
         members = tuple(statuses[name] for name in sorted(statuses))
         return members, {each.status.name: each.macs for each in self._cache.values()}
 

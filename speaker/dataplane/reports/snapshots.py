@@ -125,6 +125,7 @@ class VipReport:
         is_outdated = self._monitor.blames_former_owner(vip.address, vip.owner)
         answered_by, anomaly = ((), "") if is_outdated else self._monitor.last_repliers_and_fault(vip.address)
         answered_at = None if is_outdated else self._monitor.evaluated_at(vip.address)
+        choice = vip.choice if vip.choice and vip.choice.node == vip.owner else None
         return VipStatus(
             address=vip.address,
             owner=vip.owner,
@@ -145,6 +146,10 @@ class VipReport:
             announces=self._announced_services(vip),
             why=vip.phase.why if isinstance(vip.phase, Responding) else "",
             verdicts=tuple(verdict for verdict, _ in vip.verdicts),
+            reason=choice.reason if choice else "",
+            reason_until=choice.until if choice else 0.0,
+            doubts=vip.entry.doubts,
+            cause=vip.phase.cause if isinstance(vip.phase, Responding) else "",
         )
 
     def _announced_services(self, vip: VipState) -> tuple[str, ...]:

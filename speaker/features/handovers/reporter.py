@@ -68,7 +68,7 @@ class HandoverReporter:
         self._handovers = SafeHandovers(
             context.settings.node_name,
             optional_moves=context.settings.optional_moves,
-            list_failed_nodes=context.dataplane.list_failed_nodes,
+            list_doubts=context.dataplane.list_doubts,
         )
         self._idle_vips = IdleVips()
         self._idle_times: Mapping[Handover, str] = {}

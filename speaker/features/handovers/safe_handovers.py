@@ -17,7 +17,7 @@ that share an address form a *group*, and move together.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
@@ -29,9 +29,12 @@ from crier.election.moves import (
     Move,
     MoveReason,
     find_move,
+    find_preferred_nodes,
     find_ready_nodes,
+    list_avoided,
     loses_vips_with_speaker,
 )
+from crier.election.ranking import TEST_RESULTS, ClusterFacts, Doubt, RankedNode, Reason
 from crier.election.shared_addresses import SharedAddresses
 from crier.inspect.move_tests import MAX_TESTED_NODES, Verdict
 from crier.kube.model.node import Node
@@ -120,9 +123,11 @@ class _IdlePeriod(NamedTuple):
 
 def can_take_over(plan: L2Plan, planned: PlannedService, node: str, availability: Availability) -> bool:
     """Return whether a node could take a Service's VIPs now, by what gossip says about it."""
-    # VIPs with the same L2Advertisements share a network ID, which identifies their LAN.
-    network_id = plan.grouped.groups[planned.vips[0].group].network_id
-    return availability.can_take_over(node, network_id)
+    return availability.can_take_over(node, _find_network_id(plan, planned))
+
+
+def _find_network_id(plan: L2Plan, planned: PlannedService) -> int:
+    return plan.grouped.groups[planned.vips[0].group].network_id
 
 
 def can_take_back(
@@ -136,12 +141,10 @@ def can_take_back(
     return bool(tiers) and node in tiers[0] and can_take_over(plan, planned, node, availability)
 
 
-def _find_preferred_nodes(plan: L2Plan, planned: PlannedService, without: set[str]) -> frozenset[str] | None:
-    """Return the best tier of a Service's candidates that has other nodes than these; None without VIPs."""
-    if not planned.vips:
-        return None
-    tiers = plan.find_candidates(planned.vips[0]).tiers
-    return next((tier for tier in tiers if not tier <= without), frozenset() if tiers else None)
+def _may_move(move: Move, target: RankedNode, doubts: Iterable[Doubt]) -> bool:
+    """Return whether a move may be tested and made.  Only an urgent one goes on in spite of a doubt."""
+    is_doubtful = target.severity > 0 or any(each.reason in TEST_RESULTS for each in doubts)
+    return target.name in move.targets and (move.reason.is_urgent or not is_doubtful)
 
 
 class SafeHandovers:
@@ -152,9 +155,10 @@ class SafeHandovers:
         node: str,
         *,
         optional_moves: bool = True,
-        list_failed_nodes: Callable[[Iterable[str]], Container[str]] = lambda _: (),
+        list_doubts: Callable[[Iterable[str]], list[Doubt]] = lambda _: [],
     ) -> None:
-        self._optional_moves, self._list_failed_nodes = optional_moves, list_failed_nodes
+        self._optional_moves, self._list_doubts = optional_moves, list_doubts
+        self._availability = Availability()
         self.plan = L2Plan()
         self.services_to_move: set[str] = set()
         """The Services that should leave this node, now or when its speaker stops."""
@@ -216,12 +220,11 @@ class SafeHandovers:
         planned = [self.plan.services[key] for key in group]
 
         def find(*, is_forced: bool) -> Move | None:
-            without = {self._node} if is_forced else set()
             members = [
                 GroupMember(
                     each.service,
                     each.slices,
-                    _find_preferred_nodes(self.plan, each, without),
+                    self._find_preferred_nodes(each, now, is_forced=is_forced),
                     is_evicted=each.service.key in self._evicted,
                 )
                 for each in planned
@@ -230,6 +233,21 @@ class SafeHandovers:
 
         move = find(is_forced=False) if self._optional_moves else None
         return find(is_forced=True) if self._needs_successors and not (move and move.targets) else move
+
+    def _find_preferred_nodes(
+        self, planned: PlannedService, now: float, *, is_forced: bool
+    ) -> frozenset[str] | None:
+        if not planned.vips:
+            return None
+        tiers = self.plan.find_candidates(planned.vips[0]).tiers
+        doubts = (*self._list_doubts(planned.addresses), *list_avoided([planned.service], now))
+        others = ClusterFacts(
+            self._availability.find_doubts(_find_network_id(self.plan, planned)),
+            can_take=lambda node: (
+                node != self._node and can_take_over(self.plan, planned, node, self._availability)
+            ),
+        )
+        return find_preferred_nodes(tiers, others, doubts, owner="" if is_forced else self._node)
 
     def review(
         self,
@@ -245,19 +263,21 @@ class SafeHandovers:
         """
         review = Review(passed={}, to_test=[], failed=[], successors={}, needs_idle=[])
         earlier, self._results = self._results, {}
+        self._availability = availability
         vips = self.plan.grouped.vips if self.services_to_move else ()
         vip_counts = Counter(vip.placed_on for vip in vips)
+        tested_nodes: dict[Group, set[str]] = defaultdict(set)
+        for handover in earlier:
+            tested_nodes[handover.services].add(handover.target)
         for group in self._list_waiting(announced, now):
-            options = list(self._list_handovers(group, group.move.rank_targets(vip_counts), availability))
-            # Prefer targets that keep connections, then those with a ready pod, then those already being
-            # tested.  The sort is stable, so the fewest VIPs decide among the rest.
-            options.sort(
-                key=lambda each: (
-                    each.target not in persistent_peers,
-                    each.target not in group.move.ready_nodes,
-                    each not in earlier,
-                )
-            )
+            facts = self._list_facts(group)._replace(vip_counts=vip_counts, persistent_nodes=persistent_peers)
+            doubts = self._list_doubts(group.addresses)
+            ranked = group.move.rank(facts, doubts, tested_nodes[group.services])
+            options = [
+                Handover(group.services, group.addresses, each.name)
+                for each in ranked
+                if _may_move(group.move, each, doubts)
+            ]
             # The controller never moves a Service whose node a user has chosen, so that needs no test.
             if not group.is_pinned:
                 self._add_tests(review, options[:MAX_TESTED_NODES], earlier, group.move, now)
@@ -267,37 +287,25 @@ class SafeHandovers:
                 if each in review.passed
                 and (group.move.needs_idle_vip or each.target not in persistent_peers)
             )
-            if successor := self._find_successor(group, options, availability, vip_counts):
+            if failed := [
+                Doubt(each.target, Reason.FAILS_TESTS) for each in options if self._is_skipped(each)
+            ]:
+                ranked = group.move.rank(facts, doubts + failed, tested_nodes[group.services])
+            if ranked and (options or self._needs_successors):
+                successor = ranked[0].name
                 vip_counts[successor] += len(group.addresses)
                 if self._needs_successors:
                     review.successors.update(dict.fromkeys(group.addresses, successor))
         review.to_test.sort(key=lambda each: self._results[each].next_at)
         return review
 
-    def _list_handovers(
-        self, group: _WaitingGroup, nodes: Iterable[str], availability: Availability
-    ) -> Iterator[Handover]:
-        """Yield the handovers to those of the nodes that could take a group now."""
-        failed = self._list_failed_nodes(group.addresses)
-        for node in nodes:
-            is_held_down = node in availability.flapping or node in failed or self._node in failed
-            if is_held_down and not group.move.reason.is_urgent:
-                continue
-            if all(can_take_over(self.plan, each, node, availability) for each in group.announced):
-                yield Handover(group.services, group.addresses, node)
+    def _list_facts(self, group: _WaitingGroup) -> ClusterFacts:
+        def can_take(node: str) -> bool:
+            return all(can_take_over(self.plan, each, node, self._availability) for each in group.announced)
 
-    def _find_successor(
-        self,
-        group: _WaitingGroup,
-        options: list[Handover],
-        availability: Availability,
-        vip_counts: Counter[str],
-    ) -> str:
-        """Return the best of the `options` that does not fail its tests, or else the least bad node."""
-        if best := next((each.target for each in options if not self._is_skipped(each)), ""):
-            return best
-        nodes = group.move.rank_all_nodes(vip_counts, failing={each.target for each in options})
-        return next((each.target for each in self._list_handovers(group, nodes, availability)), "")
+        return ClusterFacts(
+            self._availability.find_doubts(_find_network_id(self.plan, group.announced[0])), can_take
+        )
 
     def _list_waiting(self, announced: Container[str], now: float) -> Iterator[_WaitingGroup]:
         """Yield the groups that should leave this node, and of which it announces a Service."""

@@ -15,6 +15,7 @@ from functools import cached_property
 from itertools import chain, islice, zip_longest
 from typing import Final, NamedTuple
 
+from crier.election.ranking import Doubt, Reason, rank_nodes
 from crier.election.sessions import has_affinity
 from crier.inspect.move_tests import is_testable
 from crier.kube.model.endpoints import count_endpoints
@@ -101,7 +102,7 @@ class Cases:
 
     def __init__(self, plan: L2Plan, nodes: Mapping[str, Node], dataplane: DataPlaneState) -> None:
         self._plan, self._nodes, self._me = plan, nodes, dataplane.hello.node
-        self.availability = dataplane.availability
+        self.availability, self._list_doubts = dataplane.availability, dataplane.list_doubts
         self._owners = {each.address: each.owner for each in dataplane.vip_statuses}
         verdicts = [verdict for each in dataplane.vip_statuses for verdict in each.verdicts]
         self.failures = {
@@ -175,10 +176,12 @@ class Cases:
         tests_itself = len(testers) == 1 and node in self.availability.crashed
         alternatives = tuple(name for name in ranked if name != self._me or tests_itself)[:MAX_ALTERNATIVES]
         lead = next((name for name in testers if name not in ranked[:1]), self._me)
+        failure = self.failures.get((node, addresses[0]))
+        # A failing node is retested even without an alternative, or its verdict would expire.
         ports = {
             port: pods
             for port, pods in self._list_ports(services)
-            if any(pods.find_excused_share(node, name) < 1 for name in alternatives)
+            if failure or any(pods.find_excused_share(node, name) < 1 for name in alternatives)
         }
         return Case(
             node,
@@ -191,22 +194,18 @@ class Cases:
             has_same_pods=not tests_itself and self._use_same_pods(services, (node, *alternatives)),
             is_owner=self._owners.get(vip.address) == node,
             is_lead=lead == self._me,
-            failure=self.failures.get((node, addresses[0])),
+            failure=failure,
         )
 
     def _rank_alternatives(
         self, vip: Vip, services: list[PlannedService], node: str, failed_on: frozenset[str]
     ) -> list[str]:
         """Return the first few other nodes that could take all these Services, best first."""
-        peers = self.availability
         candidates = [self._plan.find_candidates(planned.vips[0]) for planned in services]
-        doubtful = self.failing_nodes | peers.flapping | self._plan.cordoned
-        able = (
-            name
-            for name in sorted(vip.candidates, key=lambda name: (name in failed_on, name in doubtful))
-            if name != node and peers.can_take_over(name, vip.network_id)
-            if all(name in each for each in candidates)
-        )
+        facts = self.availability.list_facts(vip.network_id)
+        doubts = (*self._list_doubts([vip.address]), *(Doubt(name, Reason.FAILS_TESTS) for name in failed_on))
+        ranked = (each.name for each in rank_nodes(vip.facts._replace(doubts=doubts), facts))
+        able = (name for name in ranked if name != node and all(name in each for each in candidates))
         return list(islice(able, MAX_ALTERNATIVES + 1))
 
     def _list_ports(self, services: Iterable[PlannedService]) -> Iterator[tuple[TcpPort, Pods]]:

@@ -18,6 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from crier.election.moves import GroupMember, MoveReason, find_move
+from crier.election.ranking import rank_nodes
 from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.serving.cases import list_sharers
@@ -97,7 +98,12 @@ class Orders:
     def _find_order(self, owner: str, address: str, unix_time: float) -> tuple[bool, str]:
         """Return whether only a cordon is against the owner, and the node that should get the VIP, or ""."""
         vips, peers = list(self._plan.find_vips(address)), self._dataplane.availability
-        able = (name for vip in vips for name in vip.candidates if peers.can_take_over(name, vip.network_id))
+        doubts = self._dataplane.list_doubts([address])
+        able = (
+            each.name
+            for vip in vips
+            for each in rank_nodes(vip.facts._replace(doubts=doubts), peers.list_facts(vip.network_id))
+        )
         if not any(owner in vip.candidates for vip in vips):
             return False, next(able, "")
         group = [GroupMember(each.service, each.slices, None) for each in list_sharers(self._plan, address)]

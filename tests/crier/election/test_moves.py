@@ -17,6 +17,7 @@ import pytest
 
 from crier.election.candidates import ServiceOptions
 from crier.election.moves import GroupMember, MoveReason, find_move, should_routers_avoid_node
+from crier.election.ranking import ClusterFacts
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
 from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided, parse_avoided
 from crier.kube.model.node import Node
@@ -37,7 +38,11 @@ def move(*group: GroupMember, cordon: str = "", now: float = 0.0) -> tuple[MoveR
     """Return the reason, and the targets in their order.  Node b has two VIPs, c one, and d none."""
     nodes = {name: cordoned(name) if name in cordon else node(name) for name in "abcd"}
     proposal = find_move("a", group, nodes, now)
-    return proposal and (proposal.reason, "".join(proposal.rank_targets({"b": 2, "c": 1})))
+    ranked = proposal.rank(ClusterFacts(vip_counts={"b": 2, "c": 1})) if proposal else ()
+    return proposal and (
+        proposal.reason,
+        "".join(each.name for each in ranked if each.name in proposal.targets),
+    )
 
 
 @pytest.mark.parametrize(

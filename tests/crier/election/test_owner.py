@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from crier.election.candidate_list import Candidates
 from crier.election.node_order import insert_by_metallb_hash, sort_by_metallb_hash, sort_candidates
-from crier.election.owner import find_owner, find_responding_candidate
 from speaker.ipc.availability import Availability
+from tests.crier.election.owners import name_owner
 
 ADDRESS = "192.0.2.1"
 
@@ -30,7 +30,7 @@ def elect(recorded=None, *, tiers=(3,), prefer_first=False, down="", away="", fa
         without_kube_proxy={*faulty, *unconfirmed},
         kube_proxy_failed=set(faulty),
     )
-    return find_owner(nodes, tuple("abc"), tiers=tiers, recorded_owner=recorded, prefer_first=prefer_first)
+    return name_owner(nodes, tuple("abc"), tiers=tiers, recorded_owner=recorded, prefer_first=prefer_first)
 
 
 ELECTIONS = {
@@ -56,12 +56,6 @@ ELECTIONS = {
 @pytest.mark.parametrize(("situation", "owner"), ELECTIONS.values(), ids=ELECTIONS)
 def test_a_vip_moves_only_to_a_node_that_serves_it_better(situation, owner) -> None:
     assert elect(**situation) == owner
-
-
-def test_a_stand_in_is_the_first_healthy_candidate() -> None:
-    """A stand-in does proxy ARP for an away owner."""
-    nodes = Availability(reachable=set("abc"), without_kube_proxy={"a"})
-    assert find_responding_candidate(nodes, "abc", network_id=0) == "b"
 
 
 def test_the_lazy_list_of_candidates_equals_the_sorted_one() -> None:

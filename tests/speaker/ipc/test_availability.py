@@ -1,6 +1,6 @@
 """One value says whether a node can serve an address.  It is the same in both processes of a speaker.
 
-`check_serving(node, 0)` returns it for the network with the ID 0.  `find_owner` takes the view, the
+`check_serving(node, 0)` returns it for the network with the ID 0.  `name_owner` takes the view, the
 candidates, that ID, the sizes of the *tiers* of equally good candidates, and the present owner.
 `prefer_first` asks for a move to the first candidate.  `UNHEARD`: the node's ARP replies get lost.
 `CUT_OFF`: ARP fails in both directions.  `UNCONFIRMED` (`can_serve` None): its kube-proxy starts, so it keeps
@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import pytest
 
-from crier.election.owner import find_owner
 from memberlist import Node, State
 from speaker.controlplane.l2.own_faults import list_own_faults
 from speaker.dataplane.peers import metadata as member_metadata
@@ -23,6 +22,7 @@ from speaker.dataplane.reports.members import MemberReport
 from speaker.ipc.availability import Serving
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import GroupedVip, GroupedVips, Members, NodeGroup
+from tests.crier.election.owners import name_owner
 from tests.speaker.controlplane.dataplane_states import hello_of
 
 _HEALTHY: Final = {"abilities": int(ABILITIES | Ability.HAS_KUBE_PROXY)}
@@ -89,7 +89,7 @@ def test_nothing_is_known_before_the_members_are_and_without_gossip_nothing_is_c
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_node_that_cannot_serve_loses_its_vip_even_to_a_worse_tier(fault: Serving) -> None:
     view, _ = views_of_both_planes(a=fault, b=Serving.UNCONFIRMED, c=Serving.YES)
-    assert find_owner(view, "abc", 0, (1, 2), "a") == "c"
+    assert name_owner(view, "abc", 0, (1, 2), "a") == "c"
 
 
 # With `INTERFACE_DOWN`, a node gets no packets at all, so it is never the owner.
@@ -97,8 +97,8 @@ def test_a_node_that_cannot_serve_loses_its_vip_even_to_a_worse_tier(fault: Serv
 def test_a_vip_stays_if_no_candidate_can_serve_it(fault: Serving) -> None:
     view, _ = views_of_both_planes(a=fault, b=fault, c=Serving.UNCONFIRMED, other=Serving.YES)
     # A lack of kube-proxy counts only because `other`, which is no candidate, has one.
-    assert find_owner(view, "abc", 0, (3,), "b", prefer_first=True) == "b"
-    assert find_owner(view, "abc", 0, (3,), "dead") == "c", "it has failed no test"
+    assert name_owner(view, "abc", 0, (3,), "b", prefer_first=True) == "b"
+    assert name_owner(view, "abc", 0, (3,), "dead") == "c", "it has failed no test"
 
 
 @pytest.mark.parametrize("serving", TEST_RESULTS)

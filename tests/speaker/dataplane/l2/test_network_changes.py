@@ -3,7 +3,7 @@
 Three nodes (`Station`) are on two LANs.  Their reports to the API, the speakers' plan and the choice of the
 interfaces are those of the real programs.  `ad_object()` is an L2Advertisement without selectors.  A planned
 `Vip` has its `candidates`, in `tiers` of equal preference, the `subnets` of its LAN, and a `network_id` for
-this LAN (0: unknown); `in_subnet` says that several nodes report its subnet.  `find_owner` picks the first
+this LAN (0: unknown); `in_subnet` says that several nodes report its subnet.  `name_owner` picks the first
 candidate whose network has not failed.  As a set of interfaces, None means all.
 """
 
@@ -18,7 +18,6 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from crier.election.candidates import ServiceOptions
-from crier.election.owner import find_owner
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import parse_annotation
 from crier.kube.model.states import NODE_SUBNETS_ANNOTATION
@@ -29,6 +28,7 @@ from speaker.dataplane.l2.links import Interfaces, Link, Subnet
 from speaker.dataplane.l2.subnets import Subnets, find_lost, parse_subnets
 from speaker.ipc.availability import Availability
 from speaker.ipc.messages import InterfaceSubnet, NodeAddresses, Vip
+from tests.crier.election.owners import name_owner
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -153,7 +153,7 @@ class Cluster:
         faults = {}
         for key, (interface, *addresses) in SERVICES.items():
             first = vips[addresses[0]]
-            owner = find_owner(
+            owner = name_owner(
                 self._availability(vips.values()), first.candidates, first.network_id, first.tiers
             )
             connected = {n for n, s in self.stations.items() if s.is_connected(interface, addresses)}

@@ -26,7 +26,6 @@ from dataclasses import replace
 import pytest
 
 from bench.large.simulation import LargeCluster
-from crier.election.owner import find_owner
 from memberlist import Reachable, State, UserMessage
 from memberlist.testing import Simulation
 from memberlist.watchers.detector import MAX_WATCHED
@@ -45,6 +44,7 @@ from speaker.dataplane.reports.members import MemberReport
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.connectivity import LARGE, Connectivity
 from speaker.ipc.messages import HEADER, DesiredState, GroupedVips, Vip, decode_from_controlplane, encode
+from tests.crier.election.owners import name_owner
 from tests.speaker.dataplane.ownership.one_speaker import GossipMembers, start_with_peers
 from tests.speaker.ownership_helpers import (
     VIP,
@@ -227,7 +227,7 @@ def test_find_owner_and_ownership_both_skip_a_next_candidate_whose_speaker_is_do
     receive_record_from(ownership, "a", 0.0)
     set_reachable(ownership, {"c"}, 1.0, away={"b": {"eth0"}})
     # The arguments: the candidates, the network's ID, the tiers, and the former owner.
-    assert ownership.vip_state(VIP).owner == find_owner(ownership.peers, "abcd", 0, (4,), "a") == "c"
+    assert ownership.vip_state(VIP).owner == name_owner(ownership.peers, "abcd", 0, (4,), "a") == "c"
 
 
 def test_a_node_that_is_cut_off_from_a_large_cluster_takes_no_vips_and_watches_no_more_members():

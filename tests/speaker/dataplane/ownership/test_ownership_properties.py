@@ -13,7 +13,7 @@ import copy
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.election.owner import split_into_tiers
+from crier.election.ranking import split_into_tiers
 from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME, Ownership
 from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.ipc.messages import DesiredState, Vip

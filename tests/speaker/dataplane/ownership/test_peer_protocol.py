@@ -193,7 +193,7 @@ def test_a_speaker_releases_an_unknown_vip_only_if_the_sender_relies_on_it(sende
 def test_a_periodic_push_pull_carries_the_records_only_if_there_are_few(vips, join, has_records):
     a, c = Speaker(joined_speaker("a")), Speaker(joined_speaker("c", "b", others="b"))
     a.peer_protocol.vip_text_by_bytes = {number.to_bytes(4): "" for number in range(vips)}  # only counted
-    list(c.peer_protocol.merge_state(a.peer_protocol.get_state(join=join), lambda: 1.0, unix_time=0.0))
+    list(c.peer_protocol.merge_state(a.peer_protocol.get_state(1.0, join=join), lambda: 1.0, unix_time=0.0))
     assert c.ownership.record(VIP) == (a.ownership.record(VIP) if has_records else NO_RECORD)
 
 

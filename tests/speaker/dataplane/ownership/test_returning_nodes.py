@@ -19,8 +19,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.election.owner import find_owner, split_into_tiers
+from crier.election.ranking import split_into_tiers
 from speaker.ipc.availability import Availability
+from tests.crier.election.owners import name_owner
 from tests.speaker.dataplane.ownership.kills import seeds
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
@@ -275,7 +276,7 @@ def test_a_node_keeps_its_vip_unless_one_of_a_better_tier_works(candidates, size
     speakers = Availability(frozenset(reachable))
     best = next(tier for tier in split_into_tiers(candidates, tiers) if not reachable.isdisjoint(tier))
     able = [node for node in best if node in reachable]
-    assert find_owner(speakers, candidates, 0, tiers, present) == (present if present in able else able[0])
-    assert find_owner(speakers, candidates, recorded_owner=present) == able[0], (
+    assert name_owner(speakers, candidates, 0, tiers, present) == (present if present in able else able[0])
+    assert name_owner(speakers, candidates, recorded_owner=present) == able[0], (
         "MetalLB's election has no tiers"
     )

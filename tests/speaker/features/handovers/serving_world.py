@@ -86,6 +86,7 @@ class Speaker:
             member_statuses=(),
             vip_statuses=(),
             list_failed_nodes=lambda _: (),
+            list_doubts=lambda _: [],
         )
         self.l2_statuses = SimpleNamespace(objects={}, synced=True)
         self.nodes = SimpleNamespace(objects={})

@@ -18,6 +18,7 @@ from msgspec.structs import replace as replace_field
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration
 from crier.election.moves import MoveReason
+from crier.election.ranking import Doubt, Reason
 from crier.inspect.move_tests import Verdict
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION, NODE_ANNOTATION
 from crier.kube.model.service import ServicePort
@@ -50,7 +51,12 @@ class NodeA:
     """The speaker of node a, on which the controller has placed all Services."""
 
     def __init__(self) -> None:
-        self.handovers, self.now = SafeHandovers("a", list_failed_nodes=lambda _: self.failed), 1000.0
+        self.handovers, self.now = (
+            SafeHandovers(
+                "a", list_doubts=lambda _: [Doubt(name, Reason.RECOVERING) for name in self.failed]
+            ),
+            1000.0,
+        )
         self.view = ClusterView({}, {}, {name: node(name) for name in "abcd"}, CONFIGURATION)
         self.reachable, self.persistent_peers = "abcd", "bcd"
         self.flapping = self.failed = ""

@@ -107,7 +107,18 @@ class World(SpeakerSimulation):
         plane, core = self.planes[name], self.speakers[name].core
         members, _ = MemberReport(name).make(core.peers.view, core.own.metadata)
         statuses = tuple(
-            VipStatus(vip.address, vip.owner, False, (), False, 0, 0, 0, verdicts=tuple(dict(vip.verdicts)))
+            VipStatus(
+                vip.address,
+                vip.owner,
+                False,
+                (),
+                False,
+                0,
+                0,
+                0,
+                verdicts=tuple(dict(vip.verdicts)),
+                doubts=vip.entry.doubts,
+            )
             for vip in filter(None, map(core.ownership.vip_state, sorted(core.ownership.addresses())))
         )
         plane.dataplane.store_report(Members(members, True))
