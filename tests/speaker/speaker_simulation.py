@@ -389,7 +389,10 @@ class SpeakerSimulation(Simulation):
 
     def _decode(self, name: str) -> DecodedState:
         state = DecodedState(
-            generation=self.state.generation, node_count=len(self._names), leaving=self.leaving
+            generation=self.state.generation,
+            node_count=len(self._names),
+            leaving=self.leaving,
+            cordoned=self.leaving,
         )
         for vip in self.state.vips:
             if vip.candidates:

@@ -80,7 +80,8 @@ class NodeA:
         self.change(nodes={**self.view.nodes, **{name: cordoned(name) for name in names}})
 
     def review(self) -> Review:
-        availability = Availability(frozenset(self.reachable), flapping=frozenset(self.flapping))
+        flapping = tuple(Doubt(name, Reason.FLAPPING) for name in self.flapping)
+        availability = Availability(frozenset(self.reachable), doubts=flapping)
         return self.handovers.review(self.view.services, availability, self.persistent_peers, self.now)
 
     def run_tests(self, failing: str = "", seconds: float = 1.0, others=Verdict.PASSED) -> Review:
@@ -149,7 +150,7 @@ def test_a_cordon_spreads_the_vips_over_the_other_nodes_and_an_uncordon_ends_tha
     for number in range(1, 10):
         a.put_service(f"s{number}", f"10.20.30.{number}", ready="abcd")
     assert not a.handovers.services_to_move
-    a.flapping = "b"  # still better than a node that is about to go
+    a.flapping = "bcd"  # still better than a node that is about to go
     a.cordon()
     assert Counter(targets(a.run_tests().passed)) == {"b": 3, "c": 3, "d": 3}
     a.change(nodes={**a.view.nodes, "a": node("a")})

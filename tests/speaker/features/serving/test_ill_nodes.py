@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from speaker.features.serving.damping import FIRST_HOLD, PERIOD
 from speaker.ipc.verdicts import FAILS_TESTS
+from tests.speaker.controlplane import builders
 from tests.speaker.features.serving.world import World
 
 ALL = ("n0", "n1", "n2")
@@ -65,6 +68,41 @@ def test_a_preferred_node_gets_its_vip_back_only_after_its_repair():
     assert world.planes["n1"].dataplane.list_failed_nodes(["192.0.2.1"]) == {"n0"}
     world.run(FIRST_HOLD)
     assert world.path()[2:] == ["n0"]
+
+
+@pytest.mark.parametrize("order", [("n2", "n0", "n1"), ("n0", "n1", "n2"), ("n1", "n2", "n0")])
+def test_a_rolling_restart_returns_no_vip_to_its_ill_preferred_node(order):
+    world = World(preferred=["n0"]).add("web")
+    world.node_loss["n0"] = 1.0
+    world.run(8.0)
+    world.clients["web"] = 0
+    for name in order:
+        world.restart(name)
+    world.run(12.0)
+    assert (world.count_moves(), world.failing_nodes) == (1, {"n0"})
+
+
+@pytest.mark.parametrize("ill", ["n1", "n2"])
+def test_a_dead_nodes_vip_goes_to_no_node_on_which_another_vip_fails(ill):
+    world = World().add("web")
+    world.services["other"] = replace(builders.service("other", "192.0.2.9", placed_on=ill), tcp_ports=(80,))
+    world.pods["other"], world.clients["other"], world.node_loss[ill] = ALL, 5, 1.0
+    world.publish()
+    world.run(9.0)
+    world.power_off("n0")
+    world.run(0.4)
+    assert world.path() == ["n0", *{"n1", "n2"} - {ill}]
+
+
+@pytest.mark.extended
+def test_a_failing_node_stays_known_after_the_last_alternative_has_died():
+    world = World(preferred=["n0"]).add("web")
+    world.node_loss["n0"] = 1.0
+    world.run(8.0)
+    (spare,) = set(ALL) - set(world.path())
+    world.power_off(spare)
+    world.run(3 * FIRST_HOLD)
+    assert world.count_moves() == 1
 
 
 def test_a_failover_avoids_the_failing_node_unless_it_is_the_last():

@@ -99,6 +99,7 @@ class World(SpeakerSimulation):
 
     def _decode(self, name):
         state = DecodedState(generation=self.state.generation, node_count=len(self.nodes))
+        state.cordoned = frozenset(each.name for each in self.planes[name].nodes.values() if each.leaving)
         for vip in self.planes[name].plan.vips:
             state.add(vip, ip_to_bytes(vip.address), name)
         return state
@@ -150,6 +151,15 @@ class World(SpeakerSimulation):
         verdicts = plane.tester.judge_round(cases, tests, results, self.now)
         verdicts += [*plane.orders.list_requests(self.now, self.now), *plane.orders.list_consents(self.now)]
         self._act(speaker, speaker.core.publish_verdicts(verdicts, lambda: self.now))
+
+    def restart(self, name):
+        """Replace a speaker, as an upgrade does.  The new one remembers nothing."""
+        self.stop(name)
+        self.run(1.5)
+        self.planes[name] = ControlPlane(name)
+        self.publish()
+        self.start(name)
+        self.run(2.5)
 
     def _perform_effect(self, speaker, effect):
         if isinstance(effect, FailingPorts):
