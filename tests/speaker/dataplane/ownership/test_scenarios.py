@@ -1,6 +1,6 @@
-"""Runs the scenarios in `scenarios/`, and compares what the speakers do with the text.
+"""Runs the scenarios in `tests/speaker/scenarios/`, and compares what the speakers do with the text.
 
-`CRIER_REWRITE=1 pytest tests/speaker/test_scenarios.py` writes the present behaviour into the files.
+`CRIER_REWRITE=1 pytest -k test_scenarios` writes the present behaviour into the files.
 
 A line with `>` is an input.  The lines after it say what the speakers of the nodes n0, n1 and n2 do.  A line
 with `=` is the state after some seconds.  Lines with `@` at the start choose another cluster.  For example,
@@ -25,7 +25,7 @@ from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.scenario_lines import describe
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
 
-SCENARIOS = sorted(Path(__file__).with_name("scenarios").glob("*.txt"))
+SCENARIOS = sorted((Path(__file__).parents[2] / "scenarios").glob("*.txt"))
 CONVERGENCE_TIME = 12.0
 """Seconds after an input in which the cluster becomes steady."""
 
