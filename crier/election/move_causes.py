@@ -21,3 +21,10 @@ class MoveCause(StrEnum):
     PREFERRED = auto()
     PLACED = auto()
     HASH = auto()
+    # The causes of a move that the controller or a user has asked for.  To a speaker, all are `PLACED`.
+    CORDON = auto()
+    TERMINATING_POD = auto()
+    PODS = auto()
+    UNDONE = auto()
+    """Clients got no replies after a move, so the VIP has returned."""
+    USER = auto()

@@ -24,26 +24,30 @@ MAX_MOVES: Final = 5
 MAX_LENGTH: Final = 2048
 """Longest annotation, in characters.  With very long node names, it has fewer moves."""
 MAX_WHY: Final = 160
+MAX_CAUSE: Final = 32
 
 _NodeName: TypeAlias = Annotated[str, msgspec.Meta(min_length=1, max_length=253)]
 
 
-class PastMove(msgspec.Struct, frozen=True, rename={"before": "from", "after": "to"}):
+class PastMove(msgspec.Struct, frozen=True, omit_defaults=True, rename={"before": "from", "after": "to"}):
     """A move of a Service's VIPs from the node `before` to the node `after`."""
 
     at: str
     before: _NodeName
     after: _NodeName
     why: Annotated[str, msgspec.Meta(max_length=MAX_WHY)]
+    cause: str = ""
+    """A `MoveCause`, or the code of a later release; "" if the cause is not known."""
 
     @classmethod
-    def of(cls, at: float, before: str, after: str, why: str) -> PastMove:
+    def of(cls, at: float, before: str, after: str, why: str, cause: str = "") -> PastMove:
         """Return a move at this Unix time, with texts that are bounded and printable."""
         return cls(
             format_time(at),
             escape_and_cut(before, 253),
             escape_and_cut(after, 253),
             escape_and_cut(why, MAX_WHY),
+            escape_and_cut(cause, MAX_CAUSE),
         )
 
 
@@ -62,7 +66,9 @@ def parse_history(text: str, uid: str) -> tuple[PastMove, ...]:
     try:
         history = wire.decode(_DECODER, text.encode())
         moves = history.moves[:MAX_MOVES] if history.uid == uid else ()
-        return tuple(PastMove.of(parse_time(each.at), each.before, each.after, each.why) for each in moves)
+        return tuple(
+            PastMove.of(parse_time(each.at), each.before, each.after, each.why, each.cause) for each in moves
+        )
     except (DecodeError, ValueError):
         return ()
 
