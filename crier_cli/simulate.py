@@ -18,6 +18,8 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from crier.diagnosis.bgp_routes import planned_peers
 from crier.election.candidates import ServiceDecision, find_nodes_allowed_by_endpoints
 from crier.election.moves import find_ready_nodes, should_routers_avoid_node
+from crier.election.ranking import DOUBTS, RankedNode, Reason
+from crier.election.reason_texts import describe_owner, describe_reason
 from crier.inspect.cluster import ClusterState
 from crier_cli.common import tables
 from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_kinds, require_node
@@ -62,6 +64,8 @@ class Shift:
     """Nodes that announce them afterwards.  For a cordon, those that routers prefer."""
     later: str = ""
     """The node to which the addresses move on from `after`, for their pods or a cordon; or ""."""
+    reason: str = ""
+    """The code of the reason for which `after` has the addresses, such as `hash`; "" without an owner."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +145,8 @@ def _predict_removal(
 ) -> Shift:
     """Compare one Service before and after a drain or failure.  `bgp_nodes` announce it to BGP peers now."""
     new_decision = after.plan.decisions[decision.service]
-    old_owner, new_owner = before.owner(decision), after.owner(new_decision)
+    old_owner, choice = before.owner(decision), after.choose_owner(new_decision)
+    new_owner, reason = (choice.node, choice.reason) if choice else ("", "")
     bgp_after = tuple(name for name in bgp_nodes if name != node)
     outcome: Outcome = "none"
     is_drain = after.view.nodes.get(node) != before.view.nodes.get(node)  # a failure leaves the Node as it is
@@ -159,7 +164,7 @@ def _predict_removal(
             reasons = (f"{name}: {after.speakers.check_serving(name).value}" for name in bgp_after)
             outcome, why = "lost", "; ".join(reasons)
     key, addresses = decision.service, decision.addresses
-    return Shift(key, addresses, old_owner, new_owner, outcome, why, bgp_nodes, bgp_after)
+    return Shift(key, addresses, old_owner, new_owner, outcome, why, bgp_nodes, bgp_after, reason=reason)
 
 
 def _predict_cordon(
@@ -169,7 +174,8 @@ def _predict_cordon(
 
     A cordon changes no owner by itself.  With BGP, the node asks its routers to prefer other nodes.
     """
-    owner, key = before.owner(decision), decision.service
+    choice, key = before.choose_owner(decision), decision.service
+    owner, reason = (choice.node, choice.reason) if choice else ("", "")
     is_avoided = _do_routers_avoid(after, key, node, bgp_nodes)
     bgp_after = tuple(name for name in bgp_nodes if name != node or not is_avoided)
     outcome: Outcome = "none"
@@ -178,7 +184,7 @@ def _predict_cordon(
     elif bgp_nodes:
         outcome = _compare(bgp_nodes, bgp_after)
     why = before.why_no_owner(decision) if outcome == "none" else ""
-    return Shift(key, decision.addresses, owner, owner, outcome, why, bgp_nodes, bgp_after)
+    return Shift(key, decision.addresses, owner, owner, outcome, why, bgp_nodes, bgp_after, reason=reason)
 
 
 def _do_routers_avoid(election: Election, key: str, cordoned: str, bgp_nodes: Sequence[str]) -> bool:
@@ -197,24 +203,23 @@ def _do_routers_avoid(election: Election, key: str, cordoned: str, bgp_nodes: Se
 def _choose_drain_targets(shifts: Sequence[Shift], after: Election, drained: str) -> Iterator[Shift]:
     """Yield the shifts with the node that `crier drain` tries first, instead of that of a failover."""
     counts = Counter({address: shift.before for shift in shifts for address in shift.addresses}.values())
-    chosen: dict[str, str] = {}  # by address, because Services that share one move together
+    chosen: dict[str, RankedNode] = {}  # by address, because Services that share one move together
     for shift in shifts:
         if shift.before != drained or shift.outcome != "moves":
             yield shift
             continue
         target = next((chosen[address] for address in shift.addresses if address in chosen), None)
+        decision = after.find_decision(shift.service)
         if target is None:
-            target = next(
-                iter(after.rank_drain_targets(after.find_decision(shift.service), drained, counts)), ""
-            )
-            counts[target] += len(shift.addresses)
+            target = after.rank_drain_targets(decision, drained, counts)[0]
+            counts[target.name] += len(shift.addresses)
         chosen |= dict.fromkeys(shift.addresses, target)
-        if target:
-            yield replace(shift, after=target)
+        moved = replace(shift, after=target.name, reason=target.reason)
+        if after.has_doubt(decision, target.name, Reason.AVOIDED):  # a drain goes there only with --force
+            why = f"the best node is {target.name}, but {describe_reason(target.reason, target.until)}"
+            yield replace(moved, outcome="lost", why=why)
         else:
-            yield replace(
-                shift, outcome="lost", why="its clients got no replies on each node that could take it"
-            )
+            yield moved
 
 
 def _add_later_moves(shifts: Sequence[Shift], after: Election, *, cordoned: str) -> Iterator[Shift]:
@@ -235,12 +240,12 @@ def _add_later_moves(shifts: Sequence[Shift], after: Election, *, cordoned: str)
         if move is None:
             move = _find_later_move(after, after.plan.decisions[shift.service], shift.after, counts)
             if move.target:
-                counts.update({shift.after: -len(shift.addresses), move.target: len(shift.addresses)})
+                counts.update({shift.after: -len(shift.addresses), move.target.name: len(shift.addresses)})
         later_moves |= dict.fromkeys(shift.addresses, move)
         if shift.after != cordoned:
-            yield replace(shift, later=move.target)
+            yield replace(shift, later=move.target.name if move.target else "")
         elif move.target:
-            yield replace(shift, after=move.target, outcome="moves")
+            yield replace(shift, after=move.target.name, reason=move.target.reason, outcome="moves")
         else:
             yield replace(shift, why=move.why_not)
 
@@ -248,7 +253,7 @@ def _add_later_moves(shifts: Sequence[Shift], after: Election, *, cordoned: str)
 class _LaterMove(NamedTuple):
     """The node to which the controller moves a Service's VIPs, or else why they stay."""
 
-    target: str = ""
+    target: RankedNode | None = None
     why_not: str = ""
 
 
@@ -257,12 +262,8 @@ def _find_later_move(
 ) -> _LaterMove:
     if not decision.tiers:  # the controller has not placed the Service on a node
         return _LaterMove(why_not="a hash elects the owner")
-    due = election.find_due_move(decision, owner)
-    if due is None:
-        return _LaterMove(why_not="its pods need this node")
-    if due.why_not:
-        return _LaterMove(why_not=due.why_not)
-    return _LaterMove(target=due.find_target(vip_counts))
+    due = election.find_due_move(decision, owner, vip_counts)
+    return _LaterMove(due.target, due.why_not) if due else _LaterMove(why_not="its pods need this node")
 
 
 def _compare(before: Sequence[str], after: Sequence[str]) -> Outcome:
@@ -298,13 +299,14 @@ def render(command: Command, simulation: Simulation) -> None:
     if shifts:
         table = Table("SERVICE", "ADDRESSES", "NOW", "THEN", "", "WHY")
         for shift in shifts:
+            doubt = describe_owner(shift.reason) if shift.reason in DOUBTS else ""
             table.add_row(
                 shift.service,
                 tables.comma_list(shift.addresses),
                 shift.before or tables.comma_list(shift.bgp_before),
                 shift.after or tables.comma_list(shift.bgp_after, "no node"),
                 Styled(shift.outcome, {"moves": "green", "lost": "bold red"}.get(shift.outcome, "")),
-                shift.why or (shift.later and f"then on to {shift.later}"),
+                shift.why or (shift.later and f"then on to {shift.later}") or doubt,
             )
         command.print_table(table)
     for text in simulation.assumptions:

@@ -54,6 +54,8 @@ class Move:
     """The reason; "" for BGP and for MetalLB's speakers."""
     second: str = ""
     """A second owner (split brain): a node that announced the Service, too, while `node` kept it."""
+    cause: str = ""
+    """The reason as a code, such as `owner_failed`; "" if it is not known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +81,7 @@ def list_moves(
         of_events.setdefault(move.service, []).append(move)
     latest = format_time(now + MAX_CLOCK_SKEW)
     remembered = [
-        Move(each.at, service.key, each.after, "layer2", each.before, each.why)
+        Move(each.at, service.key, each.after, "layer2", each.before, each.why, cause=each.cause)
         for service in services
         for each in service.past_moves
         if each.at <= latest

@@ -12,7 +12,7 @@ Neither part moves a group whose node a user has chosen, or whose sessions a mov
 
 The speakers report for each VIP its *owner*, the node that has it now, and its *candidates*, the nodes that
 may have it.  `preferredNodeSelectors` divides the candidates into *tiers* of equally preferred nodes.  A VIP
-moves only within the best tier that has a usable node.
+moves only within the tier that the ranking gives it, and is spread only over nodes without a doubt.
 """
 
 from __future__ import annotations
@@ -30,8 +30,15 @@ from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.vips import VipLine
 from crier.election.candidate_list import Candidates, Tiers
 from crier.election.cluster_state import group_by_service
-from crier.election.moves import GroupMember, find_move, find_ready_nodes, keep_suitable_nodes
-from crier.election.ranking import ClusterFacts
+from crier.election.moves import (
+    GroupMember,
+    Move,
+    find_move,
+    find_preferred_nodes,
+    find_ready_nodes,
+    keep_suitable_nodes,
+)
+from crier.election.ranking import TEST_RESULTS, ClusterFacts, Doubt, RankedNode
 from crier.election.sessions import has_sessions
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
@@ -58,40 +65,48 @@ def find_moves(
     """
     choices = _NodeChoices(cluster, usable)
     slices = group_by_service(cluster.slices)
-    failed_targets = find_failed_move_targets(cluster)
     counts = Counter(owners.values())  # the VIPs of each node, after the moves in `due`
     due: list[Relocation] = []
     movable: dict[AddressGroup, tuple[str, Mobility]] = {}
     for group in address_groups(cluster):
         group_owners = {owners.get(address, "") for address in group.addresses}
-        candidates = choices.find_best_nodes(group)
+        owner, size = min(group_owners), len(group.addresses)
+        doubts = cluster.list_vip_doubts(group.addresses)
+        candidates = choices.find_best_nodes(group, owner, doubts)
         # Leave a group alone if it is split, has no healthy owner, or is not on one of its best nodes.
-        if len(group_owners) != 1 or not group_owners <= candidates:
+        if len(group_owners) != 1 or owner not in candidates:
             continue
-        (owner,), size = group_owners, len(group.addresses)
         members = [
             GroupMember(cluster.services[key], slices.get(key, ()), candidates) for key in group.services
         ]
         if any(each.service.is_pinned_by_user or has_sessions(each.service, each.slices) for each in members):
             continue
         move = find_move(owner, members, cluster.nodes, cluster.read_at)
-        if move is not None and move.targets:  # a move is due, and some node may take the group
-            failed = {node for key in group.services for node in failed_targets.get((key, owner), ())}
-            # A target whose test has failed comes last.  `crier rebalance` tests it again.
-            target = min(
-                (
-                    each.name
-                    for each in move.rank(ClusterFacts(vip_counts=counts))
-                    if each.name in move.targets
-                ),
-                key=lambda node: node in failed,
-            )
+        if move and (target := _find_target(cluster, move, group, owner, counts)):
             due.append(Relocation(group, owner, target, is_for_pods_or_cordon=True))
             counts.update({owner: -size, target: size})
-        elif owner not in choices.leaving:
-            nodes = _find_spread_nodes(owner, members, choices.omit_leaving(candidates), cluster.read_at)
-            movable[group] = owner, Mobility(size, nodes)
+        elif owner not in cluster.node_doubts:
+            nodes = choices.omit_doubtful(candidates, doubts)
+            movable[group] = owner, Mobility(size, _find_spread_nodes(owner, members, nodes, cluster.read_at))
     return (*due, *_find_spreading_moves(movable, counts))
+
+
+def _find_target(
+    cluster: ClusterState, move: Move, group: AddressGroup, owner: str, counts: Mapping[str, int]
+) -> str:
+    """Return the node for a move that is due; "" if the move must wait."""
+    peers, doubts = cluster.find_persistent_peers(owner), cluster.list_vip_doubts(group.addresses)
+    facts = ClusterFacts(cluster.node_doubts, vip_counts=counts, persistent_nodes=peers)
+    allowed = {each.name for each in move.rank(facts, doubts) if may_move(move, each, doubts)}
+    # A target whose test has failed only comes last, because `crier rebalance` tests it again.
+    ranked = move.rank(facts, (*doubts, *cluster.list_failed_targets(group.services, owner)))
+    return next((each.name for each in ranked if each.name in allowed), "")
+
+
+def may_move(move: Move, target: RankedNode, doubts: Iterable[Doubt]) -> bool:
+    """Return whether the speakers would make a move.  Only an urgent one goes on in spite of a doubt."""
+    is_doubtful = target.severity > 0 or any(each.reason in TEST_RESULTS for each in doubts)
+    return target.name in move.targets and (move.reason.is_urgent or not is_doubtful)
 
 
 def _find_spreading_moves(
@@ -113,21 +128,28 @@ class _NodeChoices:
     """Finds the nodes that may have a group.  Most groups have the same, so the results are cached."""
 
     def __init__(self, cluster: ClusterState, usable: AbstractSet[str]) -> None:
-        self.leaving = frozenset(name for name, node in cluster.nodes.items() if node.leaving)
-        """The nodes that are cordoned, not ready or being deleted, and so get no further VIPs."""
-        self.omit_leaving = cache(lambda nodes: nodes - self.leaving)
-        self._usable = usable
+        self._usable, self._node_doubts = usable, cluster.node_doubts
         self._reports, self._without_interface = _read_reports(cluster)
-        self._find_common = cache(self._intersect)
+        self._find_tier, self._find_common = cache(self._choose_tier), cache(self._intersect)
+        self.omit_doubtful = cache(
+            lambda nodes, doubts: nodes.difference(self._node_doubts, (each.name for each in doubts))
+        )
 
-    def find_best_nodes(self, group: AddressGroup) -> frozenset[str]:
+    def find_best_nodes(self, group: AddressGroup, owner: str, doubts: tuple[Doubt, ...]) -> frozenset[str]:
         """Return the best usable nodes that all VIPs of a group have in common."""
-        return self._find_common(frozenset(map(self._read_options, group.addresses)))
+        options = map(self._read_options, group.addresses)
+        return self._find_common(
+            frozenset((self._find_tier(tiers, unable, owner, doubts), unable) for tiers, unable in options)
+        )
 
-    def _intersect(self, options: frozenset[tuple[Tiers, frozenset[str]]]) -> frozenset[str]:
-        """Return the best usable nodes that several VIPs have in common.  See `_read_options`."""
-        preferred = (_find_preferred(tiers, self._usable - unable) for tiers, unable in options)
-        return frozenset.intersection(*preferred)
+    def _choose_tier(
+        self, tiers: Tiers, unable: frozenset[str], owner: str, doubts: tuple[Doubt, ...]
+    ) -> frozenset[str]:
+        facts = ClusterFacts(self._node_doubts, lambda node: node in self._usable and node not in unable)
+        return find_preferred_nodes(tiers, facts, doubts, owner) or frozenset()
+
+    def _intersect(self, options: frozenset[tuple[frozenset[str], frozenset[str]]]) -> frozenset[str]:
+        return frozenset(self._usable).intersection(*(tier - unable for tier, unable in options))
 
     def _read_options(self, address: str) -> tuple[Tiers, frozenset[str]]:
         """Return the candidates for a VIP, and the nodes that cannot serve it now."""
@@ -149,15 +171,6 @@ def _read_reports(cluster: ClusterState) -> tuple[dict[str, SpeakerVip], dict[st
             if not report.has_interface:
                 without_interface[report.address].add(node)
     return reports, without_interface
-
-
-def find_failed_move_targets(cluster: ClusterState) -> dict[tuple[str, str], tuple[str, ...]]:
-    """Return the nodes through which a Service's test connections fail, by its key and its present node.
-
-    The speaker on that node runs these tests before it hands the VIP over.
-    """
-    statuses = (each for each in cluster.l2_statuses if each.failed_targets)
-    return {(each.status_service_key, each.node): each.failed_targets for each in statuses}
 
 
 def _find_spread_nodes(
@@ -182,11 +195,6 @@ def _find_tiers(report: SpeakerVip) -> Tiers:
     return tuple(frozenset(report.candidates[end - size : end]) for size, end in ends)
 
 
-def _find_preferred(tiers: Tiers, usable: AbstractSet[str]) -> frozenset[str]:
-    """Return the usable nodes that the L2Advertisements prefer most for a VIP."""
-    return next(filter(None, (tier.intersection(usable) for tier in tiers)), frozenset())
-
-
 def plan_rebalancing(
     cluster: ClusterState, vips: Iterable[VipLine], nodes: Iterable[NodeLine]
 ) -> tuple[Relocation, ...]:
@@ -202,4 +210,4 @@ def plan_rebalancing(
         if vip.owner and (vip.health == "ok" or (vip.health == "unknown" and vip.answering == (vip.owner,)))
     }
     usable = {node.name for node in nodes if node.is_reached_by_all and not node.draining}
-    return find_moves(cluster, owners, usable - cluster.failing_vips.keys())
+    return find_moves(cluster, owners, usable)

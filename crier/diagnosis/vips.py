@@ -80,6 +80,10 @@ class VipLine:
     """The observation that shows that the VIP works, with its age."""
     cause: Cause | None = None
     """Why the VIP does not work, or why its health is unknown."""
+    reason: str = ""
+    """The code of the reason for which the owner has the VIP, such as `placed`; "" if none is reported."""
+    reason_until: float = 0.0
+    """The Unix time at which that reason ends; 0 if that is not known."""
 
     @property
     def is_node_address(self) -> bool:
@@ -104,6 +108,9 @@ def make_vip_line(observed: Observations, layer2: Sequence[str], vip_health: Vip
     owner = observed.node_offering_own_address or _find_owner(observed, layer2)
     candidates = next((report.candidates for report in reports), ())
     interfaces = {name for report in reports if report.answering for name in report.interfaces or ()}
+    # Only the owner's speaker, or its stand-in, decides again at each change.
+    deciding = (each for node, each in observed.reports.items() if owner in (node, each.stand_in_for))
+    decided = next((each for each in deciding if each.reason and each.owner == owner), None)
     return VipLine(
         address=observed.address,
         services=tuple(observed.services),
@@ -120,6 +127,8 @@ def make_vip_line(observed: Observations, layer2: Sequence[str], vip_health: Vip
         shares=observed.reports[owner].shares if owner in observed.reports else {},
         seen=vip_health.evidence,
         cause=Cause.from_finding(vip_health.cause) if vip_health.cause else None,
+        reason=decided.reason if decided else "",
+        reason_until=decided.reason_until if decided else 0.0,
     )
 
 

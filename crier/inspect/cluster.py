@@ -7,13 +7,15 @@ gossip, in which each is a member.  `reader.py` reads the state.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 from crier.election.candidates import ServiceOptions
+from crier.election.moves import list_avoided
+from crier.election.ranking import Doubt, Reason, find_worst
 from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.speaker_documents import (
     ControllerDocument,
@@ -137,6 +139,58 @@ class ClusterState:
         for test in (each for document in self.speaker_reports.values() for each in document.failed_tests):
             failing.setdefault(test.node, set()).update(test.addresses)
         return failing
+
+    @cached_property
+    def node_doubts(self) -> Mapping[str, Doubt]:
+        """The worst doubt about each node, for all VIPs.  Older speakers report only what causes one.
+
+        One speaker's report is enough, because a node does not see itself flap.  Cordons come from the API.
+        """
+        members = [member for _, member in self.members]
+        reported = (Doubt(each.name, each.doubt, each.doubt_until) for each in members if each.doubt)
+        return find_worst(
+            (
+                *(Doubt(name, Reason.CORDONED) for name, node in self.nodes.items() if node.leaving),
+                *(Doubt(each.name, Reason.FLAPPING) for each in members if each.flapping),
+                *(Doubt(name, Reason.FAILS_OTHER_VIP) for name in self.failing_vips),
+                *(each for each in reported if each.reason != Reason.CORDONED),
+            )
+        )
+
+    @cached_property
+    def _doubts_by_vip(self) -> Mapping[str, Iterable[Doubt]]:
+        found: dict[str, dict[Doubt, None]] = defaultdict(dict)  # ordered sets
+        for node, addresses in self.failing_vips.items():
+            for address in addresses:
+                found[address][Doubt(node, Reason.FAILS_TESTS)] = None
+        for address, keys in self.services_by_vip.items():
+            found[address] |= dict.fromkeys(list_avoided(map(self.services.__getitem__, keys), self.read_at))
+        for vip in (each for document in self.speaker_reports.values() for each in document.vips):
+            found[vip.address] |= {each: None for each in vip.doubts if each.reason != Reason.AVOIDED}
+        return found
+
+    def list_vip_doubts(self, addresses: Iterable[str]) -> tuple[Doubt, ...]:
+        """Return the doubts for these VIPs alone: the speakers' test results, and the API's avoided nodes."""
+        return tuple(doubt for address in addresses for doubt in self._doubts_by_vip.get(address, ()))
+
+    @cached_property
+    def _failed_targets(self) -> Mapping[tuple[str, str], Sequence[str]]:
+        return {(each.status_service_key, each.node): each.failed_targets for each in self.l2_statuses}
+
+    def list_failed_targets(self, services: Iterable[str], owner: str) -> tuple[Doubt, ...]:
+        """Return the nodes that have failed the owner's test for a planned move of these Services."""
+        nodes = (node for key in services for node in self._failed_targets.get((key, owner), ()))
+        return tuple(Doubt(node, Reason.FAILS_TESTS) for node in nodes)
+
+    @cached_property
+    def persistent_nodes(self) -> AbstractSet[str]:
+        """The nodes on which connection persistence works."""
+        reports = self.speaker_reports.items()
+        return {node for node, each in reports if each.keeping.enabled and not each.keeping.problem}
+
+    def find_persistent_peers(self, owner: str) -> AbstractSet[str]:
+        """Return the nodes that would keep the open connections of a move from this owner."""
+        return self.persistent_nodes if owner in self.persistent_nodes else frozenset()
 
     @cached_property
     def node_macs(self) -> AbstractSet[str]:

@@ -14,18 +14,35 @@ The decision's `network_id` identifies the interfaces on which the VIPs are anno
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from crier.diagnosis.spread import find_failed_move_targets
+from crier.diagnosis.spread import may_move
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration, find_announcing_nodes, group_by_service
-from crier.election.moves import GroupMember, Move, MoveReason, find_move, find_ready_nodes
+from crier.election.moves import (
+    GroupMember,
+    Move,
+    MoveReason,
+    find_move,
+    find_preferred_nodes,
+    find_ready_nodes,
+)
 from crier.election.own_addresses import without_foreign_addresses
-from crier.election.owner import find_owner
-from crier.election.ranking import ClusterFacts, Doubt, Reason, VipFacts, split_into_tiers
+from crier.election.owner import Choice, find_owner
+from crier.election.ranking import (
+    ClusterFacts,
+    Doubt,
+    RankedNode,
+    Reason,
+    VipFacts,
+    find_worst,
+    rank_nodes,
+    split_into_tiers,
+)
+from crier.election.reason_texts import REASON_TEXTS, describe_reason
 from crier.election.shared_addresses import SharedAddresses
 from crier.election.unready_senders import UnreadySenders
 from crier.inspect.cluster import ClusterState
@@ -33,14 +50,13 @@ from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL, Node
-from crier.kube.model.timestamps import format_time
 from crier.ops.text import short_list
 from crier.policy.dynamic_pools import resolve_pools
 from crier.policy.node_addresses import find_confirmed_addresses
 from crier.policy.node_subnets import find_node_subnets
 from crier.policy.other_hosts import find_confirmed_hosts, without_api_server_vips
 from speaker.controlplane.l2.plan import L2Plan, plan
-from speaker.ipc.availability import Availability
+from speaker.ipc.availability import Availability, Serving
 from speaker.ipc.messages import MemberStatus
 
 T = TypeVar("T")
@@ -56,13 +72,9 @@ class DueMove(NamedTuple):
     """
 
     move: Move
-    """Its `targets` are only those that can get the VIPs now."""
+    target: RankedNode | None = None
     why_not: str = ""
-    """Why the VIPs stay, if there is no such target."""
-
-    def find_target(self, vip_counts: Mapping[str, int]) -> str:
-        ranked = self.move.rank(ClusterFacts(vip_counts=vip_counts))
-        return next(each.name for each in ranked if each.name in self.move.targets)
+    """Why the VIPs stay, if there is no target."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,12 +94,8 @@ class Election:
     """The node that has each VIP, as most speakers report."""
     shared: SharedAddresses
     """Says which Services share addresses."""
-    at: float
-    """The Unix time at which the cluster was read."""
-    failed_targets: Mapping[tuple[str, str], tuple[str, ...]]
-    """The nodes through which a test connection fails, by the Service's key and the testing owner."""
-    failing_vips: Mapping[str, Collection[str]]
-    """For each node, the VIPs whose test SYNs fail through it."""
+    cluster: ClusterState
+    """The cluster as it was read, with the doubts about its nodes."""
     has_egress: bool = False
     """True if speakers SNAT pods to their Service's VIP (`--egress`).  Such a Service stays announced without
     a ready pod, because its unready pods need their replies.
@@ -101,102 +109,128 @@ class Election:
         """Return the decision for a Service; one without candidates if the election has ignored it."""
         return self.plan.decisions.get(key) or ServiceDecision(key)
 
-    def owner(self, decision: ServiceDecision) -> str:
-        """Return the node that should have a Service's VIPs, or "".  The present owner keeps them, unless it
-        cannot serve them, or a node of a better tier can.
-        """
+    def choose_owner(self, decision: ServiceDecision) -> Choice | None:
+        """Return the node that should have a Service's VIPs, with the reason; None if there is none."""
         present = next(filter(None, map(self.owners.get, decision.addresses)), None)
-        # Such nodes get no VIP.  Whether the owner loses one depends on tests that only speakers can run.
-        shunned = {*self.speakers.hung, *self._find_failing_nodes(decision)}.difference([present])
-        speakers = replace(self.speakers, hung=shunned)
-        choice = find_owner(
-            speakers, VipFacts(decision.candidates, decision.tiers), decision.network_id, present
-        )
-        return choice.node if choice else ""
+        speakers = self.speakers
+        if present in speakers.hung:  # the speakers leave it a VIP that passes its tests, or has no other pod
+            speakers = replace(speakers, hung=speakers.hung - {present})
+        return find_owner(speakers, self._list_vip_facts(decision), decision.network_id, present)
 
-    def _find_failing_nodes(self, decision: ServiceDecision) -> set[str]:
-        return {node for node, vips in self.failing_vips.items() if {*decision.addresses}.intersection(vips)}
+    def owner(self, decision: ServiceDecision) -> str:
+        return choice.node if (choice := self.choose_owner(decision)) else ""
+
+    def rank_for_failover(self, decision: ServiceDecision) -> Iterator[RankedNode]:
+        """Yield the nodes that could take a Service's VIPs over, best first."""
+        vip, network_id = self._list_vip_facts(decision), decision.network_id
+        # MetalLB's election, without tiers, knows no doubts.
+        doubts = self.speakers.find_doubts(network_id) if decision.tiers else {}
+        return rank_nodes(vip, ClusterFacts(doubts, lambda node: self.speakers.can_respond(node, network_id)))
+
+    def _list_vip_facts(self, decision: ServiceDecision) -> VipFacts:
+        if not decision.tiers:
+            return VipFacts(decision.candidates)
+        placed_on = self.plan.services[decision.service].vips[0].placed_on
+        doubts = self.cluster.list_vip_doubts(decision.addresses)
+        return VipFacts(decision.candidates, decision.tiers, placed_on, doubts)
 
     def find_ready_nodes(self, decision: ServiceDecision) -> frozenset[str]:
         """Return the nodes with ready pods of a Service, and of those that share its addresses."""
         slices = self.view.slices
         return find_ready_nodes(each for key in self._find_group(decision) for each in slices.get(key, ()))
 
-    def find_due_move(self, decision: ServiceDecision, owner: str) -> DueMove | None:
+    def find_due_move(
+        self, decision: ServiceDecision, owner: str, vip_counts: Mapping[str, int]
+    ) -> DueMove | None:
         """Return the move that a Service's VIPs should make from their owner; None if they should stay."""
         if not decision.tiers:
             return None  # a hash elects the owner
         group = [self.plan.decisions[key] for key in sorted(self._find_group(decision))]
-        members = list(map(self._make_member, group))
-        if (move := find_move(owner, members, self.view.nodes, self.at)) is None:
+        if (move := self._find_move(group, owner, is_forced=False)) is None:
             return None
         if not self.options.optional_moves:
-            return DueMove(move._replace(targets=frozenset()), "optional moves are turned off")
-        pinned = (member.service for member in members if member.service.is_pinned_by_user)
-        if any(service.annotations.get(NODE_ANNOTATION) == owner for service in pinned):
-            why_not = f"a user has set the annotation {NODE_ANNOTATION}"
-            return DueMove(move._replace(targets=frozenset()), why_not)
+            return DueMove(move, why_not="optional moves are turned off")
+        services = (self.view.services[each.service] for each in group)
+        if any(
+            each.is_pinned_by_user and each.annotations.get(NODE_ANNOTATION) == owner for each in services
+        ):
+            return DueMove(move, why_not=f"a user has set the annotation {NODE_ANNOTATION}")
         if move.is_held_by_affinity:
-            return DueMove(move, _explain_affinity(move, owner))
+            return DueMove(move, why_not=_explain_affinity(move, owner))
+        facts, doubts = self._list_move_facts(group, owner, vip_counts)
+        failed = self.cluster.list_failed_targets((each.service for each in group), owner)
+        for each in move.rank(facts, doubts):
+            if may_move(move, each, doubts) and all(doubt.name != each.name for doubt in failed):
+                return DueMove(move, each)
         # A move off a cordoned node may go anywhere.  The other moves go to the nodes with ready pods.
         wanted = self.view.nodes.keys() if move.reason is MoveReason.CORDON else move.ready_nodes
-        refusals = {node: self._explain_refusal(group, owner, node) for node in sorted({*wanted} - {owner})}
-        if not move.reason.is_urgent:
-            flapping = (node for node, why in refusals.items() if node in self.speakers.flapping and not why)
-            refusals |= dict.fromkeys(flapping, "it keeps failing, and must first work for a while")
-        targets = frozenset(node for node in move.targets if not refusals.get(node))
-        return DueMove(move._replace(targets=targets), "" if targets else _join_refusals(move, refusals))
+        worst = find_worst((*facts.doubts.values(), *move.doubts, *doubts, *failed))
+        refusals = {
+            node: self._explain_refusal(group, move, node, worst) for node in sorted(wanted - {owner})
+        }
+        return DueMove(move, why_not=_join_refusals(move, refusals))
 
     def rank_drain_targets(
-        self, decision: ServiceDecision, drained: str, vip_counts: Counter[str]
-    ) -> list[str]:
-        """Return the nodes that may get a Service's VIPs from a drained node, best first, and no avoided one.
+        self, decision: ServiceDecision, drained: str, vip_counts: Mapping[str, int]
+    ) -> list[RankedNode]:
+        """Return the nodes that may get a Service's VIPs from a drained node, best first.
 
         Call it for the result of `elect_after_drain`.
         """
-        elected = self.owner(decision)
-        # The speakers obey the annotation only for a healthy node in the tier that they would elect from.
-        tiers = split_into_tiers(decision.candidates, decision.tiers) if decision.tiers else ()
-        tier = next((each for each in tiers if elected in each), ())
-        able = frozenset(node for node in tier if not self.why_cannot_serve(decision, node)) or {elected}
         group = [self.plan.decisions[key] for key in self._find_group(decision)]
-        members = [
-            self._make_member(each)._replace(preferred=able.intersection(each.candidates) or None)
-            for each in group
-        ]
-        move = find_move(drained, members, self.view.nodes, self.at, is_forced=True)
-        if move is None or not elected:
-            return []
-        failing = set(self.failed_targets.get((decision.service, drained), ()))
-        ranked = move.rank(
-            ClusterFacts(vip_counts=vip_counts), (Doubt(node, Reason.FAILS_TESTS) for node in failing)
-        )
-        return [each.name for each in ranked if each.reason != Reason.AVOIDED]
+        if decision.tiers and (move := self._find_move(group, drained, is_forced=True)):
+            facts, doubts = self._list_move_facts(group, drained, vip_counts)
+            failed = self.cluster.list_failed_targets((each.service for each in group), drained)
+            if ranked := move.rank(facts, (*doubts, *failed)):
+                return ranked
+        # The speakers would obey no annotation, and choose as in a failover.
+        choice = self.choose_owner(decision)
+        return [RankedNode(choice.node, choice.reason, choice.until)] if choice else []
 
-    def _make_member(self, decision: ServiceDecision) -> GroupMember:
-        key = decision.service
-        return GroupMember(self.view.services[key], self.view.slices.get(key, ()), _find_preferred(decision))
+    def has_doubt(self, decision: ServiceDecision, node: str, reason: Reason) -> bool:
+        """Return whether this reason speaks against a node for a Service, even beside a worse one."""
+        doubts = self.cluster.list_vip_doubts(decision.addresses)
+        return any((each.name, each.reason) == (node, reason) for each in doubts)
 
-    def _explain_refusal(self, group: Iterable[ServiceDecision], owner: str, node: str) -> str:
-        """Return why the VIPs of some Services do not move from their owner to a node; "" if they may."""
+    def _find_move(self, group: Iterable[ServiceDecision], owner: str, *, is_forced: bool) -> Move | None:
+        members = []
         for decision in group:
-            # After an earlier move to such a node, the clients got no replies.
-            for avoided in self.view.services[decision.service].avoided_nodes:
-                if avoided.name == node and self.at < avoided.until:
-                    return f"a move there was undone, and it is avoided until {format_time(avoided.until)}"
-            if (preferred := _find_preferred(decision)) is None:
-                continue  # no node announces this Service, so it does not restrict the move
+            key, (facts, doubts) = decision.service, self._list_move_facts([decision], owner)
+            tiers = [*map(frozenset, split_into_tiers(decision.candidates, decision.tiers))]
+            preferred = find_preferred_nodes(tiers, facts, doubts, owner="" if is_forced else owner)
+            members.append(GroupMember(self.view.services[key], self.view.slices.get(key, ()), preferred))
+        return find_move(owner, members, self.view.nodes, self.cluster.read_at, is_forced=is_forced)
+
+    def _list_move_facts(
+        self, group: Sequence[ServiceDecision], owner: str, vip_counts: Mapping[str, int] | None = None
+    ) -> tuple[ClusterFacts, Sequence[Doubt]]:
+        """Return the facts about the nodes for a planned move, and the doubts for these Services alone."""
+        networks = {each.network_id for each in group if each.candidates}
+        facts = ClusterFacts(
+            self.speakers.find_doubts(min(networks, default=0)),
+            lambda node: node != owner and all(self.speakers.can_take_over(node, each) for each in networks),
+            vip_counts,
+            self.cluster.find_persistent_peers(owner),
+        )
+        return facts, self.cluster.list_vip_doubts({address for each in group for address in each.addresses})
+
+    def _explain_refusal(
+        self, group: Iterable[ServiceDecision], move: Move, node: str, doubts: Mapping[str, Doubt]
+    ) -> str:
+        """Return why the VIPs of some Services do not move to a node."""
+        # A Service that no node announces does not restrict the move.
+        for decision in (each for each in group if each.candidates):
             if exclusion := decision.why_not_candidate(node):
                 return exclusion.text
-            if node not in preferred:
-                return "preferredNodeSelectors prefers other nodes"
-            if self.view.nodes[node].leaving:  # cordoned, being deleted, or not ready
-                return "it is cordoned" if self.view.nodes[node].cordoned else "it is not ready"
             if obstacle := self.why_cannot_serve(decision, node):
                 return obstacle
-            if node in self.failed_targets.get((decision.service, owner), ()):
-                return "test connections through it fail"
-        return ""
+        if doubt := doubts.get(node):
+            return describe_reason(doubt.reason, doubt.until)
+        if node not in move.candidates:
+            return "preferredNodeSelectors gives it another weight"
+        if not self.speakers.is_reachable(node):
+            return Serving.NO_SPEAKER.value
+        return "the addresses wait, because they have lately failed their tests on a node"
 
     def _find_group(self, decision: ServiceDecision) -> set[str]:
         """Return the Services that share addresses with this one, including itself."""
@@ -204,8 +238,8 @@ class Election:
 
     def why_cannot_serve(self, decision: ServiceDecision, node: str) -> str:
         """Return why the candidate `node` cannot serve a Service at the moment; "" if it can."""
-        if node in self._find_failing_nodes(decision):
-            return "test connections through it fail"
+        if self.has_doubt(decision, node, Reason.FAILS_TESTS):
+            return REASON_TEXTS[Reason.FAILS_TESTS]
         is_kept = node in self.speakers.hung and node in map(self.owners.get, decision.addresses)
         return "" if is_kept else self.speakers.check_serving(node, decision.network_id).value
 
@@ -242,19 +276,11 @@ def _explain_affinity(move: Move, owner: str) -> str:
 
 def _join_refusals(move: Move, refusals: Mapping[str, str]) -> str:
     """Return why a move has no target, from the reason of each node."""
-    # A node without a reason here was left out by `find_move`: with the policy Local, it needs a ready pod.
-    reasons = {node: why or "it has no ready pod" for node, why in refusals.items()}
     if move.reason is MoveReason.PODS:  # the only target is the node with all ready pods
-        (why,) = reasons.values()
+        (why,) = refusals.values()
         return why
-    listed = short_list(f"{node}: {why}" for node, why in reasons.items())
+    listed = short_list(f"{node}: {why}" for node, why in refusals.items())
     return f"no other node can take over ({listed})" if listed else "there is no other node"
-
-
-def _find_preferred(decision: ServiceDecision) -> frozenset[str] | None:
-    """Return a Service's most preferred candidates; None if it has no candidate."""
-    best_tier = decision.candidates[: decision.tiers[0]] if decision.tiers else decision.candidates
-    return frozenset(best_tier) or None
 
 
 def elect(cluster: ClusterState) -> Election:
@@ -286,9 +312,8 @@ def elect(cluster: ClusterState) -> Election:
     shared = SharedAddresses()
     for key, planned_service in planned.services.items():
         shared.put(key, planned_service.addresses)
-    owners, failed, failing = _read_owners(cluster), find_failed_move_targets(cluster), cluster.failing_vips
     return Election(
-        view, options, planned, speakers, faults, owners, shared, cluster.read_at, failed, failing, has_egress
+        view, options, planned, speakers, faults, _read_owners(cluster), shared, cluster, has_egress
     )
 
 
@@ -342,7 +367,9 @@ def elect_after_drain(election: Election, node: str) -> Election:
 def elect_after_cordon(election: Election, node: str) -> Election:
     """Run the election again as if the node were cordoned.  That changes no owner, but makes moves due."""
     after = replace(election.view.nodes[node], cordoned=True, leaving=True)
-    return election.rerun_with(replace(election.view, nodes={**election.view.nodes, node: after}))
+    view = replace(election.view, nodes={**election.view.nodes, node: after})
+    speakers = replace(election.speakers, doubts=(*election.speakers.doubts, Doubt(node, Reason.CORDONED)))
+    return replace(election.rerun_with(view), speakers=speakers)
 
 
 def read_availability(cluster: ClusterState) -> Availability:
@@ -355,9 +382,11 @@ def read_availability(cluster: ClusterState) -> Availability:
     for node, member in cluster.members:
         if member.name == node:
             member_reports.setdefault(node, Counter())[member] += 1
-    if not any(member_reports.values()):
-        return Availability(frozenset(speaker.node for speaker in cluster.speakers if speaker.pod.ready))
-    return Availability.of(_find_majority(name, reports) for name, reports in member_reports.items())
+    if any(member_reports.values()):
+        speakers = Availability.of(_find_majority(name, reports) for name, reports in member_reports.items())
+    else:
+        speakers = Availability(frozenset(speaker.node for speaker in cluster.speakers if speaker.pod.ready))
+    return replace(speakers, doubts=tuple(cluster.node_doubts.values()))
 
 
 def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
@@ -382,7 +411,6 @@ def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
         unable=majority(lambda each: each.unable),
         away=any(majority(lambda each: [each.away])),
         hung=any(majority(lambda each: [each.hung])),
-        flapping=any(each.flapping for each in reports),  # the node itself and new speakers do not know
         lacks_kube_proxy=any(majority(lambda each: [each.lacks_kube_proxy])),
         unheard=majority(lambda each: each.unheard),
         kube_proxy_failed=any(majority(lambda each: [each.kube_proxy_failed])),

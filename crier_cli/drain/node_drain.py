@@ -22,6 +22,7 @@ from functools import partial
 
 from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.diagnosis.spread import Relocation
+from crier.election.ranking import Reason
 from crier.inspect.cluster import ClusterState
 from crier.inspect.move_tests import MAX_TESTED_NODES, Verdict
 from crier.kube.errors import Forbidden
@@ -106,11 +107,12 @@ class NodeDrain:
         """Return the best node that does not fail its test, and its verdict; "" if all fail."""
         decision = self._election.find_decision(shift.service)
         vip_counts = Counter(self._election.owners.values())
+        ranked = (each.name for each in self._election.rank_drain_targets(decision, self._node, vip_counts))
         # The simulation's node comes first, because it has also counted the other VIPs of this drain.
-        ranked = dict.fromkeys(
-            [shift.after, *self._election.rank_drain_targets(decision, self._node, vip_counts)]
-        )
-        for target in [each for each in list(ranked)[:MAX_TESTED_NODES] if each not in self._refusals[group]]:
+        for target in list(dict.fromkeys([shift.after, *ranked]))[:MAX_TESTED_NODES]:
+            # An avoided node can pass the test although its clients get no replies.
+            if target in self._refusals[group] or self._election.has_doubt(decision, target, Reason.AVOIDED):
+                continue
             move = Relocation(group, self._node, target)
             verdict = await safeguards.fetch_verdict(self._command, self._cluster, move)
             if verdict is not Verdict.FAILED:

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 import trio
 
 from crier.diagnosis.address_groups import AddressGroup
+from crier.election.move_causes import MoveCause
 from crier.inspect.cluster import Speaker
 from crier.inspect.move_tests import Verdict
 from crier.inspect.pod_client import Unreachable
@@ -173,7 +174,7 @@ def _make_annotations(service: Service, node: str, why: str) -> dict[str, str]:
     annotations: dict[str, str] = {NODE_ANNOTATION: node, CHOSEN_NODE_ANNOTATION: node}
     if (before := service.annotations.get(NODE_ANNOTATION, "")) not in ("", node):
         annotations[MOVES_ANNOTATION] = service.format_history_with(
-            PastMove.of(unix_time(), before, node, why)
+            PastMove.of(unix_time(), before, node, why, MoveCause.USER)
         )
     return annotations
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from crier.diagnosis.diagnose import diagnose
 from crier.election.cluster_state import Configuration
-from crier.election.ranking import split_into_tiers
+from crier.election.ranking import ClusterFacts, VipFacts, rank_nodes, split_into_tiers
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
@@ -143,12 +143,11 @@ def _rank_usable_nodes(
         listed = short_list(f"{node}: {why}" for node, why in sorted(reasons.items()))
         text = f"a drill needs two nodes that can announce the address ({listed})"
         raise CliError(Exit.WRONG, f"{text}; {describe_worst_problem(cluster)}")
-    uncordoned = [node for node in usable if not cluster.nodes[node].cordoned]
-    vip_counts = Counter(election.owners.values())
-    return sorted(
-        uncordoned if len(uncordoned) > 1 else usable,
-        key=lambda node: (CONTROL_PLANE_LABEL in cluster.nodes[node].labels, vip_counts[node]),
-    )
+    facts = ClusterFacts(cluster.node_doubts, vip_counts=Counter(election.owners.values()))
+    ranked = list(rank_nodes(VipFacts(usable), facts))
+    # Doubtful nodes take part only if the drill needs them.
+    names = [each.name for place, each in enumerate(ranked) if place < 2 or not each.severity]
+    return sorted(names, key=lambda node: CONTROL_PLANE_LABEL in cluster.nodes[node].labels)
 
 
 def describe_worst_problem(cluster: ClusterState) -> str:

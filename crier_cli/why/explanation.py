@@ -15,6 +15,8 @@ from crier.diagnosis.history import Move
 from crier.diagnosis.scales import Grade, State, Verdict
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
+from crier.election.ranking import DOUBTS, Reason
+from crier.election.reason_texts import describe_owner, describe_reason
 from crier.inspect.local_probe import Answer
 from crier.ops.remedies import Remedy, format_command
 from crier.ops.text import short_list
@@ -157,6 +159,9 @@ def render(command: Command, explanation: Explanation) -> None:
     if explanation.egress:
         command.say()
         command.print_table(make_senders_table(explanation.egress, MAX_SENDERS))
+    for vip in explanation.vips[:1]:
+        if vip.reason in (Reason.WAITS, *DOUBTS):  # the usual reasons are only in the long form
+            command.say(f"On {vip.owner}: {describe_owner(vip.reason, vip.reason_until)}")
     for move in explanation.moves[:1]:
         command.say(f"Last move: {move.at}, {move.before} -> {move.node}: {move.why or 'no reason is known'}")
     # `-o wide`, which all subcommands have, sets the same option as --all.
@@ -228,8 +233,10 @@ def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
     has_balancing = any(node.share for node in nodes)
     # With layer 2 balancing, several nodes serve a VIP.  SHARE is each node's percentage of the connections.
     share_column = ("SHARE",) if has_balancing else ()
-    table = Table("RANK", "NODE", "REACHABLE", "ANSWERS", *share_column, "BGP PEERS", "REASON", title="Nodes")
+    heads = "RANK", "NODE", "REACHABLE", "ANSWERS", *share_column, "BGP PEERS", "FAILOVER", "REASON"
+    table = Table(*heads, title="Nodes")
     for node in nodes:
+        doubt = describe_reason(node.reason, node.reason_until) if node.reason in DOUBTS else ""
         bgp = f"BGP: {node.bgp_objection}" if node.bgp_objection else ""
         table.add_row(
             str(node.rank or "-"),
@@ -238,8 +245,9 @@ def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
             tables.colour_state("yes" if node.answers else "no"),
             *((f"{node.share:.0%}",) if has_balancing else ()),
             tables.comma_list(node.bgp_peers),
+            str(node.failover_rank or "-"),
             # `objection` says why the node is no candidate, and `obstacle` why a candidate cannot serve at
             # the moment.
-            "; ".join(filter(None, (node.objection, node.obstacle, bgp))),
+            "; ".join(filter(None, (node.objection, node.obstacle or doubt, bgp))),
         )
     return table

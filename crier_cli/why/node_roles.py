@@ -45,6 +45,12 @@ class NodeRole:
     """The part of the connections that the node serves, between 0 and 1; 0 without layer 2 balancing."""
     agrees: bool
     """False if the speaker on the node has a different list of candidates."""
+    failover_rank: int = 0
+    """Place among the nodes that would take the address over, from 1; 0 for the owner and if it would not."""
+    reason: str = ""
+    """The code of the reason for its place, such as `cordoned`; "" if it cannot get the address."""
+    reason_until: float = 0.0
+    """The Unix time at which that reason ends; 0 if that is not known."""
 
 
 def find_roles(
@@ -58,6 +64,8 @@ def find_roles(
     # With `--balance`, each speaker computes shares.  Show the owner's, because it spreads the connections.
     shares = reports[owner].shares if owner in reports else {}
     ranks = {node: rank for rank, node in enumerate(decision.candidates, 1)}
+    ranked = {each.name: each for each in election.rank_for_failover(decision)}
+    successors = {node: rank for rank, node in enumerate((each for each in ranked if each != owner), 1)}
     elected = [*decision.candidates, *sorted(decision.excluded)]
     remaining = sorted({*cluster.nodes, *answering, *bgp.planned_peers} - set(elected))
     may_differ = may_use_last_valid_config(election, decision)
@@ -76,6 +84,9 @@ def find_roles(
             agrees=may_differ
             or node not in reports
             or _has_same_candidates(cluster, decision, reports[node]),
+            failover_rank=successors.get(node, 0),
+            reason=ranked[node].reason if node in ranked else "",
+            reason_until=ranked[node].until if node in ranked else 0.0,
         )
 
 

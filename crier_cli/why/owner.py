@@ -1,10 +1,8 @@
 """Says for `crier why` why a Service's addresses are on their present node (the owner).  Does no I/O.
 
-A typical line is "node-1: the controller placed the addresses there; the node is cordoned, and the addresses
-move to node-2 as soon as that resets nothing", that is, no TCP connection.  Its first half says how the owner
-was chosen.  Normally Crier's controller or a user writes a node into the Service's annotation
-`crier.dev/node`.  The speakers obey that if the node is one of the Service's best candidates, and works.  In
-MetalLB's mode, a hash chooses instead.  The second half is about a planned move.
+A typical line is "node-1: the annotation crier.dev/node names it; the node is cordoned, and the addresses
+move to node-2 as soon as that resets nothing", that is, no TCP connection.  Its first half is the reason that
+the owner's speaker reports, and the second half is about a planned move.
 
 `election` repeats the speakers' election, and `decision` is its result for this Service.  `decision.tiers`,
 the sizes of the groups of equally preferred candidates, is empty if the hash chooses.
@@ -13,13 +11,16 @@ the sizes of the groups of equally preferred candidates, is empty if the hash ch
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from crier.diagnosis import history
 from crier.diagnosis.checks.service import check_node_annotation, explain_owner_outside_subnet
 from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.step_names import StepName
+from crier.diagnosis.vips import VipLine
 from crier.election.moves import Move, MoveReason
+from crier.election.ranking import Reason
+from crier.election.reason_texts import describe_owner
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.move_history import MAX_MOVES
@@ -35,15 +36,18 @@ class OwnerExplainer:
         self._cluster, self._service, self._election, self._owner = cluster, service, election, owner
         self._decision = election.find_decision(service.key)
 
-    def list_steps(self) -> Iterator[Finding]:
+    def list_steps(self, vips: Sequence[VipLine]) -> Iterator[Finding]:
         """Yield the line about the owner, and the warnings about its choice; nothing without an owner."""
         if not self._decision.candidates or not self._owner:
             return
         yield from check_node_annotation(self._cluster, self._service)
         # A move is due if all ready pods are on another node, the owner is cordoned, or its local pods are
         # terminating.
-        due = self._election.find_due_move(self._decision, self._owner)
-        choice = f"{self._owner}: {self._describe_choice()}"
+        due = self._election.find_due_move(
+            self._decision, self._owner, Counter(self._election.owners.values())
+        )
+        parts = self._describe_reason(vips), self._describe_placed_node(), self._describe_last_move()
+        choice = f"{self._owner}: {'; '.join(filter(None, parts))}"
         if due is None:
             yield step_finding(StepName.NODE, "ok", choice + self._describe_stay_on_cordoned_node())
         elif due.move.is_held_by_affinity or due.move.needs_idle_vip:
@@ -65,34 +69,32 @@ class OwnerExplainer:
             if node != self._owner:
                 yield explain_owner_outside_subnet(self._owner, str(subnet), node)
 
-    def _describe_choice(self) -> str:
-        """Return why the addresses have come to their owner."""
-        if not self._decision.tiers:
-            reason = "a hash of its name and the address chose it"
-            if self._election.view.metallb_election:
-                reason += ", as in MetalLB (--metallb-election, or one of MetalLB's speakers)"
-            return reason
-        annotated_node = self._service.annotations.get(NODE_ANNOTATION, "")
-        if annotated_node != self._owner:
-            return self._describe_ignored_annotation(annotated_node)
-        if self._service.is_pinned_by_user:
+    def _describe_reason(self, vips: Sequence[VipLine]) -> str:
+        """Return the reported reason.  Older speakers report none, so then return that of `election`."""
+        reasons = [(vip.reason, vip.reason_until) for vip in vips if vip.reason and vip.owner == self._owner]
+        if (choice := self._election.choose_owner(self._decision)) and choice.node == self._owner:
+            reasons.append((choice.reason, choice.until))
+        if not reasons and self._decision.tiers:
+            return "its speaker reports no reason"
+        reason, until = reasons[0] if reasons else (Reason.HASH, 0.0)
+        if reason == Reason.PLACED and self._service.is_pinned_by_user:
             return f"a user has chosen it in the annotation {NODE_ANNOTATION}"
-        if self._election.find_ready_nodes(self._decision) == {self._owner}:
-            return "all ready pods are there"
-        return self._describe_last_move() or "the controller placed the addresses there"
+        if reason == Reason.HASH and self._election.view.metallb_election:
+            return (
+                f"{describe_owner(reason)}, as in MetalLB (--metallb-election, or one of MetalLB's speakers)"
+            )
+        return describe_owner(reason, until)
 
-    def _describe_ignored_annotation(self, annotated_node: str) -> str:
-        """Return why the addresses are not on the node that `crier.dev/node` names."""
-        decision, why_not = self._decision, ""
-        if annotated_node in decision.excluded:
-            why_not = decision.excluded[annotated_node].text
-        elif annotated_node in decision.candidates:
-            why_not = self._election.why_cannot_serve(decision, annotated_node)
-        if why_not:
-            return f"the controller placed the addresses on {annotated_node}, but {why_not}"
-        if decision.candidates[0] != annotated_node:  # it leads its group, so a better group exists
-            return "preferredNodeSelectors prefers it"
-        return f"the addresses stay there, although {annotated_node} is available again"
+    def _describe_placed_node(self) -> str:
+        """Return what is known about the node in `crier.dev/node` if it is not the owner; or ""."""
+        decision, node = self._decision, self._service.annotations.get(NODE_ANNOTATION, self._owner)
+        if node == self._owner or not decision.tiers:
+            return ""
+        text = f"the annotation {NODE_ANNOTATION} names {node}"
+        if node in decision.excluded:
+            return f"{text}, but {decision.excluded[node].text}"
+        obstacle = self._election.why_cannot_serve(decision, node) if node in decision.candidates else ""
+        return f"{text}, but {obstacle}" if obstacle else text
 
     def _describe_last_move(self) -> str:
         """Return from where and when the addresses have moved to the owner; "" if that is not known."""
@@ -100,15 +102,14 @@ class OwnerExplainer:
         if not moves or moves[0].node != self._owner:
             return ""
         cause = f" ({moves[0].why})" if moves[0].why else ""
-        return f"the addresses moved there from {moves[0].before} at {moves[0].at}{cause}, and stay"
+        return f"the addresses moved there from {moves[0].before} at {moves[0].at}{cause}"
 
     def _describe_due_move(self, due: DueMove) -> str:
         """Return why the addresses should leave their owner, and what they wait for."""
-        reason = _describe_reason(due.move)
-        if due.why_not:
+        reason = _describe_move_reason(due.move)
+        if due.target is None:
             return f"{reason}, but {due.why_not}"
-        vip_counts = Counter(self._election.owners.values())
-        target = due.find_target(vip_counts)
+        target = due.target.name
         verb = "follow" if due.move.reason is MoveReason.PODS else f"move to {target}"
         if due.move.needs_idle_vip:
             harm = "a move would break the sessions that use its port range"
@@ -133,8 +134,7 @@ class OwnerExplainer:
 
     def _lacks_persistence(self, node: str) -> bool:
         """Return whether a node's speaker reports that it cannot keep connections open during a move."""
-        document = self._cluster.speaker_reports.get(node)
-        return document is not None and (not document.keeping.enabled or bool(document.keeping.problem))
+        return node in self._cluster.speaker_reports and node not in self._cluster.persistent_nodes
 
 
 def list_past_moves(cluster: ClusterState, service: Service, owner: str) -> tuple[history.Move, ...]:
@@ -144,7 +144,7 @@ def list_past_moves(cluster: ClusterState, service: Service, owner: str) -> tupl
     return tuple(each for each in moves if each.before and not each.second)[:MAX_MOVES]
 
 
-def _describe_reason(move: Move) -> str:
+def _describe_move_reason(move: Move) -> str:
     if move.reason is MoveReason.PODS:
         return f"all ready pods are on {short_list(move.ready_nodes)}"
     if move.reason is MoveReason.CORDON:

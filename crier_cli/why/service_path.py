@@ -193,7 +193,9 @@ class ServicePath:
             yield from self._describe_node_addresses()
             yield from self._describe_layer2()
             yield from self._describe_bgp()
-            yield from OwnerExplainer(self.cluster, self.service, self._election, self.owner).list_steps()
+            yield from OwnerExplainer(self.cluster, self.service, self._election, self.owner).list_steps(
+                self.vips
+            )
             yield from self._describe_candidates()
             yield from self._describe_responders()
             if not self.has_egress_but_no_pod:
@@ -251,13 +253,6 @@ class ServicePath:
             yield step_finding(
                 StepName.LAYER2, "ok", f"{len(candidates)} candidates: {short_list(candidates, MAX_NAMES)}"
             )
-            first = candidates[0]
-            can_serve = not election.why_cannot_serve(decision, first)
-            if can_serve and election.owner(decision) != first:
-                why = "returned after a failure; VIPs do not move back"
-                if first in election.speakers.flapping:
-                    why = "keeps failing; no VIP moves back until it has worked for a while"
-                yield step_finding(StepName.LAYER2, "ok", f"{first} {why}")
         # After an invalid change of a pool or advertisement, speakers keep announcing with the old version.
         elif not self._planned_peers and not may_use_last_valid_config(election, decision):
             cause = self._find_obstacle()

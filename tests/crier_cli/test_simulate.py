@@ -113,17 +113,12 @@ def test_an_unknown_node_is_refused_with_the_existing_names() -> None:
 
 
 def test_a_vip_that_has_moved_is_where_the_speakers_have_it() -> None:
-    """Its annotation still names iris1, which is healthy, so `crier why` infers an earlier failover."""
+    """Its annotation still names iris1, which is healthy."""
     services = {"moved": ("10.20.30.1",), "other": ("10.20.30.2",)}
     state = cluster(services, placed=dict.fromkeys(services, "iris1"), owners={"10.20.30.1": "iris2"})
     moved = shifts(state, "fail", "iris2")["default/moved"]
     assert (moved.before, moved.after, moved.outcome) == ("iris2", "iris1", "moves")
     assert shifts(state, "fail", "iris3")["default/moved"].after == "iris2"
-    for name, is_explained in (("moved", True), ("other", False)):
-        texts = [step.text for step in explain(state, state.services[f"default/{name}"]).steps]
-        assert ("iris1 returned after a failure; VIPs do not move back" in texts) is is_explained
-    steps = explain(with_faults(state, iris1={"flapping": True}), state.services["default/moved"]).steps
-    assert any(step.text.startswith("iris1 keeps failing") for step in steps)
 
 
 def with_faults(state: ClusterState, **faults: dict[str, object]) -> ClusterState:
@@ -197,9 +192,10 @@ def test_an_address_does_not_end_on_a_cordoned_or_avoided_node() -> None:
     third = next(name for name in NODES if name not in ("iris1", shift.after))
     assert simulate(cordon(state, shift.after), "drain", "iris1").shifts == (replace(shift, after=third),)
     state = replace(state, slices=(slice_of("web", endpoint(third)),))
+    shift = replace(shift, reason="fewest_vips")
     assert simulate(with_avoided_node(state, third), "drain", "iris1").shifts == (shift,)
     both = cordon(with_avoided_node(state, third), shift.after)
-    assert simulate(both, "drain", "iris1").shifts == (shift,), "a cordoned node at least works"
+    assert simulate(both, "drain", "iris1").shifts == (replace(shift, reason="cordoned"),)
     only_avoided = with_avoided_node(cluster(placed={"web": "iris1"}, drains={"iris2": "*"}), "iris3")
     assert simulate(only_avoided, "drain", "iris1").lost == 1
 

@@ -24,6 +24,7 @@ from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine
 from crier.diagnosis.overview import Overview, Problem
 from crier.diagnosis.scales import HEALTH_IN_WORDS
 from crier.diagnosis.vips import VipLine
+from crier.election.reason_texts import describe_owner
 from crier.ops.text import escape_html
 
 MAX_ROWS: Final = 1000
@@ -197,7 +198,7 @@ def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]
             (
                 f"<code>{escape_html(vip.address)}</code>",
                 f"{state_badge(vip.health, meaning)}{note}",
-                f"{coloured_node(vip.owner, colours)}{_shares(vip)}",
+                f"{coloured_node(vip.owner, colours)}{_reason(vip)}{_shares(vip)}",
                 escape_html(", ".join(vip.services)),
                 f"{escape_html(', '.join(vip.protocols) or '–')}{bgp}",
                 escape_html(vip.pool or "–"),
@@ -206,6 +207,11 @@ def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]
     # The most important columns come first.  A phone shows only the first four, in two lines.
     heads = ("Address", "Health", "Owner", "Service", "By", "Pool")
     return table(caption, heads, rows, "No Service has an address yet.", "vips")
+
+
+def _reason(vip: VipLine) -> str:
+    text = escape_html(describe_owner(vip.reason, vip.reason_until))
+    return f' <small class="parts">{text}</small>' if vip.reason else ""
 
 
 def _shares(vip: VipLine) -> str:

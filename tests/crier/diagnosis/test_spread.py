@@ -23,8 +23,10 @@ from crier.diagnosis.even_counts import Mobility, spread_evenly
 from crier.diagnosis.lines import node_lines
 from crier.diagnosis.overview import overview
 from crier.diagnosis.spread import plan_rebalancing
+from crier.election.ranking import Doubt, Reason
 from crier.inspect.cluster import ClusterState
-from tests.crier_cli.builders import NODES, change_vips, cluster, cordon, with_avoided_node
+from crier.inspect.speaker_documents import SpeakerMember
+from tests.crier_cli.builders import NODES, change_documents, change_vips, cluster, cordon, with_avoided_node
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIPS = {f"s{number}": (f"10.20.30.{number}",) for number in range(6)}
@@ -145,6 +147,14 @@ def test_nothing_moves_to_an_avoided_node_until_its_time_is_over() -> None:
     state = with_pods_on("iris2", dict.fromkeys(VIPS, "iris1"))
     assert set(targets(with_avoided_node(state, "iris2")).values()) == {"iris3"}
     assert targets(with_avoided_node(state, "iris2", seconds=-1)) == targets(state)
+
+
+def test_nothing_is_spread_to_a_doubtful_node_or_follows_its_pods_there() -> None:
+    state = with_pods_on("iris2", dict.fromkeys(VIPS, "iris1"))
+    members = (SpeakerMember(name, reachable=True, doubt="flapping" * (name == "iris2")) for name in NODES)
+    assert set(targets(change_documents(state, members=tuple(members))).values()) == {"iris3"}
+    recovering = change_vips(state, lambda *_: {"doubts": (Doubt("iris2", Reason.RECOVERING),)})
+    assert set(targets(recovering).values()) == {"iris3"}
 
 
 def test_a_vip_that_a_user_has_placed_is_not_spread() -> None:

@@ -4,10 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from crier.inspect.speaker_documents import FailedTest
 from crier_cli.common.command import CliError, Exit
 from crier_cli.drill.plan import choose_target, describe_duties, make_plan
 from crier_cli.verify import objects
-from tests.crier_cli.builders import NODES, cluster
+from tests.crier_cli.builders import NODES, change_documents, cluster, cordon
 from tests.crier_cli.command import crier
 
 
@@ -34,9 +35,13 @@ def test_the_power_off_follows_one_move_to_a_node_with_the_fewest_vips(busy):
     assert victim != busy
 
 
+def test_a_node_that_fails_its_tests_takes_no_part():
+    state = change_documents(cluster(), failed_tests=(FailedTest("iris2", ("10.20.30.99",)),))
+    assert set(stops(state)) == {"iris1", "iris3"}
+
+
 def test_a_cordoned_node_takes_part_only_if_it_is_named():
-    state = cluster()
-    state = replace(state, nodes={**state.nodes, "iris2": replace(state.nodes["iris2"], cordoned=True)})
+    state = cordon(cluster(), "iris2")
     assert set(stops(state)) == {"iris1", "iris3"}
     assert stops(state, "iris2")[-1] == "iris2"
 

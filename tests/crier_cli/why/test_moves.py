@@ -47,7 +47,7 @@ ELSEWHERE, SPREAD = on_iris1(endpoint("iris2")), on_iris1(endpoint("iris1"), end
 CASES = {
     "the node is cordoned, and the addresses move to iris3 as soon as": cordon(SPREAD, "iris1"),
     "move to iris2 as soon as": with_failed_tests(cordon(SPREAD, "iris1"), "iris3"),
-    "but no other node can take over (iris2: it is cordoned, iris3: it is cordoned)": cordon(SPREAD, *NODES),
+    "but no other node can take over (iris2: it is cordoned, not ready": cordon(SPREAD, *NODES),
     "but the addresses stay until its pods terminate": cordon(on_iris1(endpoint("iris1")), "iris1"),
     "stay until a pod is ready elsewhere": cordon(on_iris1(TERMINATING, policy="Local"), "iris1"),
     "its pods are terminating, and a ready one runs on iris2": on_iris1(
@@ -56,7 +56,7 @@ CASES = {
     "on iris2, but it is cordoned": cordon(ELSEWHERE, "iris2"),
     "on iris2, but it keeps failing": with_flapping(ELSEWHERE, "iris2"),
     "on iris2, but test connections through it fail": with_failed_tests(ELSEWHERE, "iris2"),
-    "on iris2, but a move there was undone, and it is avoided until 2027-": with_avoided_node(
+    "on iris2, but a move there was undone, so the Service avoids it (until 2027-": with_avoided_node(
         ELSEWHERE, "iris2"
     ),
     "without connection persistence on iris1, iris2": change_documents(ELSEWHERE, keeping=KeepingStatus()),
@@ -89,10 +89,11 @@ def test_the_short_form_names_the_sessions_for_which_a_vip_stays(fields, text) -
 def test_why_and_status_know_last_nights_move_without_events() -> None:
     web, move = (
         SPREAD.services["default/web"],
-        PastMove.of(SPREAD.read_at - 30_000, "gone", "iris1", "no answer"),
+        PastMove.of(SPREAD.read_at - 30_000, "gone", "iris1", "no answer", "owner_failed"),
     )
     web = replace(web, history=web.format_history_with(move))
     state = replace(SPREAD, services={web.key: web}, events=())
     explanation = explain(state, web)
     assert any(f"from gone at {move.at} (no answer)" in step.text for step in explanation.steps)
-    assert [each.why for each in (*explanation.moves, *overview(state).moves)] == ["no answer"] * 2
+    moves = *explanation.moves, *overview(state).moves
+    assert [(each.why, each.cause) for each in moves] == [("no answer", "owner_failed")] * 2

@@ -39,6 +39,7 @@ from tests.crier_cli.builders import (
     assigned_event,
     bgp_statuses,
     change_documents,
+    change_vips,
     cluster,
     cordon,
     event,
@@ -92,6 +93,7 @@ NO_KEEPING_ON_IRIS2 = change_documents(HEALTHY, keeping=lambda node: KEEPING.get
 IRIS2_SILENT, IRIS1_SILENT = (cluster(silent=[node], **ON_IRIS1) for node in ("iris2", "iris1"))
 PINNED, DRAINED = with_web(is_pinned_by_user=True), cluster(drains={"iris2": "*"}, **ON_IRIS1)
 PREFERS = ad_object(preferredNodeSelectors=[{"weight": 1, "preference": on_node("iris3")[0]}])
+PREFERRED = change_vips(cluster(l2_advertisements=(PREFERS,), **ON_IRIS1), lambda *_: {"reason": "preferred"})
 FAILED = Connection(WEB, 80, error="no answer")
 NOT_TO_WEB = Connection(WEB, 81, node="iris1"), Connection("10.20.30.2", 82)
 PORTS = ServicePort("TCP", 80, "a"), ServicePort("TCP", 443, "b")
@@ -115,7 +117,7 @@ STEPS = {
     "source ranges": (with_web(source_ranges=("192.0.2.0/24",)), "source-ranges", ["ok only *192.0.2.0/24*"]),
     "the first candidate has it": (HEALTHY, "layer 2", ["ok 3 candidates*"]),
     "the first candidate is dead": (cluster(dead=["iris1"], **ON_IRIS1), "layer 2", ["ok 3 candidates*"]),
-    "it is back": (cluster(owners={WEB: "iris2"}, **ON_IRIS1), "layer 2", ["ok *", "ok iris1 returned*"]),
+    "it is back": (cluster(owners={WEB: "iris2"}, **ON_IRIS1), "node", ["ok iris2: it has *names iris1"]),
     "the speakers know an obstacle": (HINDERED, "layer 2", ["fail *a reason*"]),
     "a node's address needs no candidate": (with_address_of_iris2(), "layer 2", []),
     "a node's address": (with_address_of_iris2(), "answer", ["ok *own address of iris2*"]),
@@ -136,18 +138,18 @@ STEPS = {
     "no speaker names the owner": (cluster(silent=NODES, **ON_IRIS1), "node", ["ok iris1: *"]),
     "no gossip": (change_documents(HEALTHY, members=()), "node", ["*, as in MetalLB*"]),
     "a user's choice": (PINNED, "node", ["ok iris1: a user has chosen it*"]),
-    "the controller's choice": (HEALTHY, "node", ["ok iris1: the controller placed the addresses there"]),
+    "the controller's choice": (HEALTHY, "node", ["ok iris1: the annotation crier.dev/node names it"]),
     "a dead choice": (cluster(dead=["iris1"], **ON_IRIS1), "node", ["*its speaker is not reachable*"]),
-    "a failing choice": (LEFT, "node", ["ok iris2: *on iris1, but test connections through it fail"]),
+    "a failing choice": (LEFT, "node", ["ok iris2: *names iris1, but test connections through it fail"]),
     "a failing node has not returned": (LEFT, "layer 2", ["ok 3 candidates*"]),
     "a drained choice": (cluster(drains={"iris1": "*"}, **ON_IRIS1), "node", ["*drains it*"]),
     "an unknown choice": (cluster(placed={"web": "far"}), "node", ["warn *there is no node far*", "ok *"]),
-    "a preferred node": (cluster(l2_advertisements=(PREFERS,), **ON_IRIS1), "node", ["*Selectors prefers*"]),
-    "the pods are there": (with_pods(endpoint("iris1")), "node", ["ok iris1: all ready pods are there"]),
+    "a preferred node": (PREFERRED, "node", ["ok iris3: preferredNodeSelectors prefers it*"]),
+    "the pods are there": (with_pods(endpoint("iris1")), "node", ["ok iris1: the annotation * it"]),
     "the pods are elsewhere": (with_pods(UNCHECKED), "node", ["*pods are on iris2, and * follow as*"]),
     "their node is drained": (with_pods(UNCHECKED, state=DRAINED), "node", ["*iris2, but its annotation*"]),
     "a user forbids the move": (with_pods(UNCHECKED, state=PINNED), "node", ["*iris2, but a user has set*"]),
-    "only its own real move": (MOVED, "node", ["*moved there from iris2 at 1, and stay"]),
+    "only its own real move": (MOVED, "node", ["*moved there from iris2 at 1"]),
     "a hash ignores a cordon": (cordon(cluster(), *NODES), "node", ["*the address chose it"]),
     "a deleted owner": (replace(HEALTHY, nodes={"iris2": HEALTHY.nodes["iris2"]}), "node", ["warn *", "*"]),
     # "without connection persistence on NODES, that is ..." lists nodes that report it as broken or off.
@@ -196,13 +198,17 @@ TYPO = {**HEALTHY.pools, "typo": pool_object("typo", "192.0.2.300/32")}
 WIDE = {
     "the owner and the ranks": (HEALTHY, {}, "*Not tested: *owner: iris1 *Nodes * 1 iris1 yes yes *"),
     "no owner and no ranks": (with_pods(state=cluster(dead=NODES)), {}, "*owner: none * - iris1 no no *"),
-    "the shares of --balance": (SHARES, {}, "*go to iris1 25%, iris3 75%* SHARE *25%*75%* iris2 yes no 0% -"),
+    "the shares of --balance": (
+        SHARES,
+        {},
+        "*go to iris1 25%, iris3 75%* SHARE *25%*75%* iris2 yes no 0% - 2",
+    ),
     "only its own Events": (MOVED, {}, '* 2 nodeAssigned: announcing from node "iris3" * "layer2"'),
     "a test that timed out": (UNTESTED, {}, "*Incomplete *iris1, iris2, iris3 did not respond: timeout*"),
     "own tests": (OWN_TESTS, {}, f"*NODES {WEB} TCP 80 not tested - - fail {WEB} TCP 443 * ok Nodes*"),
     "no kube-proxy": (with_tests(FAILED, state=cluster(**ON_IRIS1)), {}, "* - - inconclusive Nodes*"),
-    "no route to a peer": (replace(NO_ROUTE, peers=(peer(),)), {}, "* iris2 yes no - BGP: a filter"),
-    "no peer expects a route": (NO_ROUTE, {}, "* iris2 yes no -"),
+    "no route to a peer": (replace(NO_ROUTE, peers=(peer(),)), {}, "* iris2 yes no - 2 BGP: a filter"),
+    "no peer expects a route": (NO_ROUTE, {}, "* iris2 yes no - 2"),
     "this machine is a node": (HEALTHY, ON_NODE, "*but this machine has not tested it: it is a node*"),
     "this machine connects": (HEALTHY, from_here(), "* port 80 answers this machine *"),
     "it outweighs the node": (with_tests(FAILED), from_here("iris1"), "It works from*port 80 itself, but *"),

@@ -38,7 +38,7 @@ from crier.kube.client import Api
 from crier.kube.model.service import Service
 from crier.ops.http.server import REQUEST_TIMEOUT
 from tests.allocator.features.page.builders import overview_with_a_move
-from tests.crier_cli.builders import cluster
+from tests.crier_cli.builders import change_vips, cluster
 from tests.speaker.controlplane.builders import service
 from tests.speaker.controlplane.lab import open_cluster
 
@@ -375,3 +375,9 @@ async def test_only_criers_events_are_read_up_to_a_limit(monkeypatch: pytest.Mon
         assert {event.component for event in found.events} == {"metallb-speaker"}
         assert "events" in found.read_errors
         assert found.services_by_vip == {"10.20.30.1": ["default/web"]}
+
+
+def test_the_page_says_why_the_owner_has_the_vip() -> None:
+    state = change_vips(cluster(), lambda *_: {"reason": "waits", "reason_until": 1_800_000_060})
+    words = "".join(Reader(html.page(overview(state), "1")).words)
+    assert "while a preferred node must wait (until 2027-01-15T08:01:00Z)" in words
