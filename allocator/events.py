@@ -9,9 +9,11 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
+from crier.election.move_causes import MoveCause
 from crier.election.moves import MoveReason
 from crier.kube.model.addresses import Address, format_quoted_list
 from crier.kube.model.annotations import IGNORE_ADVICE, NODE_ANNOTATION
+from crier.kube.model.move_history import PastMove
 from crier.ops.remedies import Remedy
 from crier.ops.text import escape_and_cut
 
@@ -38,6 +40,8 @@ class ServiceEvent:
     """The short form of the message that the command `crier` shows; "" if there is none."""
     removed_by: str = ""
     """The client that removes the Service's annotations; "" for other events."""
+    cause: str = ""
+    """The `MoveCause` of a move; "" for other events."""
 
 
 def assigned(service: str, addresses: Sequence[Address]) -> ServiceEvent:
@@ -183,19 +187,21 @@ def status_shared(service: str, writer: str, addresses: Sequence[str]) -> Servic
     return ServiceEvent(service, "Warning", "StatusShared", message, summary=summary)
 
 
-def node_changed(service: str, before: str, after: str) -> ServiceEvent:
+def node_changed(service: str, before: str, after: str, move: PastMove | None) -> ServiceEvent:
     """Return the Event for the annotation `crier.dev/node` that follows a VIP, usually after a failover."""
     message = f'its addresses are on node "{after}" now, not on "{before}"'
-    return ServiceEvent(service, "Normal", "NodeChanged", message)
+    if move is None:  # the speakers have not obeyed the annotation
+        return ServiceEvent(service, "Normal", "NodeChanged", message)
+    return ServiceEvent(service, "Normal", "NodeChanged", f"{message}: {move.why}", cause=move.cause)
 
 
-def moved(service: str, before: str, after: str, reason: MoveReason) -> ServiceEvent:
+def moved(service: str, before: str, after: str, reason: MoveReason, cause: MoveCause) -> ServiceEvent:
     """Return the Event for VIPs that the controller moves away from a node that works."""
     if reason is MoveReason.PODS:
         message = f'all its ready pods are on node "{after}", so its addresses move there from "{before}"'
     else:
         message = f'its addresses move from "{before}" to "{after}", because {reason.value}'
-    return ServiceEvent(service, "Normal", "NodeChanged", message)
+    return ServiceEvent(service, "Normal", "NodeChanged", message, cause=cause.value)
 
 
 def move_undone(service: str, failed: str, former: str, avoidance: float) -> ServiceEvent:
@@ -205,7 +211,7 @@ def move_undone(service: str, failed: str, former: str, avoidance: float) -> Ser
         f"move back, and avoid that node for {avoidance / 60:.0f} minutes.  Check the node's firewall, its "
         "route back to the clients, and the filters of its switch port"
     )
-    return ServiceEvent(service, "Warning", "MoveUndone", message)
+    return ServiceEvent(service, "Warning", "MoveUndone", message, cause=MoveCause.UNDONE.value)
 
 
 def node_refused(service: str, wanted: str, reason: str, node: str) -> ServiceEvent:

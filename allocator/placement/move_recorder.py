@@ -7,7 +7,7 @@ write with which the annotation follows the VIP.  Only a user's edit of the anno
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -17,7 +17,7 @@ import msgspec
 
 from allocator.addresses.status_write import StatusWrite
 from allocator.placement.annotating import MAX_WRITES, make_node_write
-from crier.kube.model.annotations import NODE_ANNOTATION
+from crier.election.move_causes import MoveCause
 from crier.kube.model.move_history import PastMove, format_history
 from crier.kube.model.service import Service
 from crier.kube.model.states import ServiceL2Status
@@ -36,9 +36,7 @@ class _Whereabouts:
 class MoveRecorder:
     """Notices when a VIP has left the node on which it had settled."""
 
-    def __init__(self, is_preferred: Callable[[Service, str, str], bool]) -> None:
-        """`is_preferred` says whether a Service's L2Advertisements prefer the first node to the second."""
-        self._is_preferred = is_preferred
+    def __init__(self) -> None:
         self._services: dict[str, _Whereabouts] = {}
         self._moved_by_user: dict[str, PastMove] = {}
         """The moves that need a write of their own."""
@@ -62,24 +60,18 @@ class MoveRecorder:
         if known.settled_on in ("", announcing):
             known.move = None
         elif announcing != annotated:
-            first = known.move or self._read_takeover(service, statuses[0], known.settled_on, now)
+            first = known.move or _read_takeover(statuses[0], known.settled_on, now)
             known.move = msgspec.structs.replace(first, after=announcing)
         elif service.is_pinned_by_user and known.writes < MAX_WRITES and not _has_move_to(service, annotated):
-            why = f"a user set the annotation {NODE_ANNOTATION}"
-            self._moved_by_user[service.key] = PastMove.of(now, known.settled_on, annotated, why)
+            self._moved_by_user[service.key] = make_move(now, known.settled_on, annotated, MoveCause.USER)
             return
         if announcing == annotated:
             self._services[service.key] = _Whereabouts(annotated)
 
-    def _read_takeover(self, service: Service, status: ServiceL2Status, before: str, now: float) -> PastMove:
-        """Return the move that a status reports.  Older speakers give neither time nor reason."""
-        at, why = now, status.takeover_reason
-        with suppress(ValueError):
-            at = min(parse_time(status.taken_over_at), now)
-        # A node that was only cut off has never stopped responding, so its speaker has seen no takeover.
-        if not why and self._is_preferred(service, status.node_label, before):
-            why = f"preferredNodeSelectors prefers {status.node_label}"
-        return PastMove.of(at, before, status.node_label, why or "the speaker gave no reason")
+    def find_move(self, service: str, node: str) -> PastMove | None:
+        """Return the move by which the speakers have brought a Service to this node."""
+        move = self._services[service].move if service in self._services else None
+        return move if move is not None and move.after == node else None
 
     def add_move(self, write: StatusWrite, service: Service) -> StatusWrite:
         """Complete the write with which the annotation follows a VIP."""
@@ -88,8 +80,8 @@ class MoveRecorder:
         planned = known.settled_on, service.placed_on
         if moves and (moves[0].before, moves[0].after) == planned:
             moves = moves[1:]  # the speakers have not made this move
-        if known.move is not None and known.move.after == write.node:
-            moves = (known.move, *moves)
+        if move := self.find_move(service.key, write.node):
+            moves = (move, *moves)
         return write if moves == stored else replace(write, moves=format_history(moves, service.uid))
 
     def take_writes(
@@ -104,6 +96,22 @@ class MoveRecorder:
                 replace(make_node_write(service, move.after), moves=service.format_history_with(move))
             )
         return writes
+
+
+def make_move(now: float, before: str, after: str, cause: MoveCause) -> PastMove:
+    return PastMove.of(now, before, after, cause.describe(before, after), cause.value)
+
+
+def _read_takeover(status: ServiceL2Status, before: str, now: float) -> PastMove:
+    """Return the move that a status reports.
+
+    Older speakers give neither time nor reason.  Nor does a node that was only cut off: it has never stopped
+    responding, so its speaker has seen no takeover.
+    """
+    at, why = now, status.takeover_reason or "the speaker gave no reason"
+    with suppress(ValueError):
+        at = min(parse_time(status.taken_over_at), now)
+    return PastMove.of(at, before, status.node_label, why, status.takeover_cause)
 
 
 def _has_move_to(service: Service, node: str) -> bool:

@@ -21,6 +21,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from itertools import chain, islice
+from typing import Final
 
 from allocator import events
 from allocator.addresses.status_write import StatusWrite, addresses_in_status
@@ -28,25 +29,32 @@ from allocator.placement import failed_moves
 from allocator.placement.annotating import ChoiceMarks, is_node_chosen_by_crier, make_node_write, with_node
 from allocator.placement.displaced import DisplacedVips
 from allocator.placement.endpoint_index import EndpointIndex, SliceSummary
-from allocator.placement.move_recorder import MoveRecorder
+from allocator.placement.move_recorder import MoveRecorder, make_move
 from allocator.placement.move_timing import DueMove, MoveTiming, VipState
 from allocator.placement.node_choice import NodeChoice, NodeChooser
 from allocator.placement.vip_index import VipIndex
 from allocator.steps import Steps
 from crier.election.candidates import ServiceOptions, format_unique_addresses
 from crier.election.cluster_state import ObjectsByService
+from crier.election.move_causes import MoveCause
 from crier.election.moves import MoveReason
 from crier.election.own_addresses import without_foreign_addresses
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.annotations import NODE_ANNOTATION
-from crier.kube.model.move_history import PastMove
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
-from crier.kube.model.states import OWNER_FAILED, ConfigurationState, ServiceL2Status
+from crier.kube.model.states import ConfigurationState, ServiceL2Status
 from crier.ops.containment import Failures
+
+_CAUSES: Final = {
+    MoveReason.CORDON: MoveCause.CORDON,
+    MoveReason.TERMINATING_POD: MoveCause.TERMINATING_POD,
+    MoveReason.PODS: MoveCause.PODS,
+    MoveReason.FORCED: MoveCause.HANDED_OVER,
+}
 
 
 class Placement:
@@ -65,7 +73,7 @@ class Placement:
         self._statuses: ObjectsByService[ServiceL2Status] = ObjectsByService()
         self._displaced = DisplacedVips(self.chooser)
         self._timing = MoveTiming()
-        self._recorder = MoveRecorder(self._is_preferred)
+        self._recorder = MoveRecorder()
         self._marks = ChoiceMarks()
         """Maintains a second annotation, which shows whether Crier or a user has chosen the node."""
         self._due_annotations: dict[str, str] = {}
@@ -165,9 +173,7 @@ class Placement:
         # If the previous annotation named the announcing node, a difference now means that the annotation was
         # edited, and not that the VIP has failed over.
         is_edit = annotated in self.chooser.nodes and previous == announcing
-        is_failover = any(
-            each.takeover_reason.startswith(OWNER_FAILED) for each in self._statuses.groups[key]
-        )
+        is_failover = any(each.takeover_cause == MoveCause.OWNER_FAILED for each in self._statuses.groups[key])
         if self._displaced.note_and_check_overdue(
             key, announcing, annotated, is_edit=is_edit, is_failover=is_failover, now=now
         ):
@@ -366,9 +372,6 @@ class Placement:
         addresses = self.vips.addresses_of(service.key)
         return self.chooser.may_move_to(node, service, addresses, self._find_pool(service))
 
-    def _is_preferred(self, service: Service, node: str, other: str) -> bool:
-        return self.chooser.prefers(node, other, service, self._find_pool(service))
-
     def _find_pool(self, service: Service) -> str:
         """Return the pool of a Service's VIPs, or "".  The annotation with its name may be missing."""
         address, configuration = self.vips.addresses_of(service.key)[0], self.chooser.configuration
@@ -432,7 +435,8 @@ class Placement:
         if service.placed_on in ("", node):
             return []
         if service.placed_on in self.chooser.nodes:
-            return [events.node_changed(service.key, service.placed_on, node)]
+            move = self._recorder.find_move(service.key, node)
+            return [events.node_changed(service.key, service.placed_on, node, move)]
         return [events.node_refused(service.key, service.placed_on, "there is no such node", node)]
 
     def _start_move(
@@ -474,10 +478,11 @@ def _write_move(service: Service, before: str, move: DueMove, now: float) -> Sta
         avoided_nodes, duration = failed_moves.add_failure(service, before, now)
         event = events.move_undone(service.key, before, move.node, duration)
         write = replace(make_node_write(service, move.node, event), avoided_nodes=avoided_nodes)
-        why = f"clients got no replies through {before}, so the move there was undone"
+        cause = MoveCause.UNDONE
     elif move.reason is not None:
-        write = make_node_write(service, move.node, events.moved(service.key, before, move.node, move.reason))
-        why = move.reason.describe_past(before, move.node)
+        cause = _CAUSES[move.reason]
+        event = events.moved(service.key, before, move.node, move.reason, cause)
+        write = make_node_write(service, move.node, event)
     else:  # no client has used the VIP
         return make_node_write(service, move.node)
-    return replace(write, moves=service.format_history_with(PastMove.of(now, before, move.node, why)))
+    return replace(write, moves=service.format_history_with(make_move(now, before, move.node, cause)))

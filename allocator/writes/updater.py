@@ -24,7 +24,7 @@ from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.events import Recorder, Reference
-from crier.kube.model.announcement import REMOVED_BY, WHY
+from crier.kube.model.announcement import CAUSE, REMOVED_BY, WHY
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service
 from crier.kube.resources import (
@@ -161,5 +161,6 @@ class ServiceUpdater:
         if service is None:
             return False
         about = Reference("v1", "Service", service.namespace, service.name, service.uid)
-        facts = {name: text for name, text in ((WHY, event.summary), (REMOVED_BY, event.removed_by)) if text}
+        optional = {WHY: event.summary, REMOVED_BY: event.removed_by, CAUSE: event.cause}
+        facts = {name: text for name, text in optional.items() if text}
         return self._recorder.record(about, event.type, event.reason, event.message, facts)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from enum import StrEnum, auto
+from typing import Final
 
 
 class MoveCause(StrEnum):
     """Why a VIP has left its node.  API objects store the values, so these never change."""
 
     OWNER_FAILED = auto()
+    NO_SPEAKER = auto()
+    """Gossip does not know the node on which the VIP is placed, as in a cluster that boots."""
     STAND_IN_ENDED = auto()
     """The owner's speaker was away, and the node lost its VIPs although its kernel may still reply."""
     UNHEALTHY = auto()
@@ -28,3 +31,29 @@ class MoveCause(StrEnum):
     UNDONE = auto()
     """Clients got no replies after a move, so the VIP has returned."""
     USER = auto()
+
+    def describe(self, before: str, after: str) -> str:
+        """Return the text for a move between these nodes."""
+        return _TEXTS[self].format(before=before, after=after)
+
+
+# Older releases drop the codes when they rewrite a history, and `move_history.py` then recovers them from
+# these texts.  An older controller also recognizes a failover by the first one.
+_TEXTS: Final = {
+    MoveCause.OWNER_FAILED: "no answer from {before}",
+    MoveCause.NO_SPEAKER: "{before}: its speaker is not reachable",
+    MoveCause.STAND_IN_ENDED: "the stand-in has ended before the speaker of {before} was back",
+    MoveCause.UNHEALTHY: "{before}: it has failed a health check",
+    MoveCause.NO_CANDIDATE: "{before}: it may no longer announce the address",
+    MoveCause.FAILED_TESTS: "{before}: test SYNs failed through it, but not through another node",
+    MoveCause.MISSED_ORDER: "{before}: its speaker had missed a change in the API",
+    MoveCause.HANDED_OVER: "{before} hands it over",
+    MoveCause.PREFERRED: "preferredNodeSelectors prefers {after}",
+    MoveCause.PLACED: "the annotation crier.dev/node names {after}",
+    MoveCause.HASH: "MetalLB's election puts {after} first",
+    MoveCause.CORDON: "{before} was cordoned or shut down",
+    MoveCause.TERMINATING_POD: "the pods on {before} were terminating",
+    MoveCause.PODS: "all ready pods were on {after}",
+    MoveCause.UNDONE: "clients got no replies through {before}, so the move there was undone",
+    MoveCause.USER: "a user set the annotation crier.dev/node",
+}

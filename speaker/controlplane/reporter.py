@@ -30,7 +30,7 @@ from speaker.controlplane.status import events
 from speaker.controlplane.status.configuration_state import metallb_error_summary
 from speaker.controlplane.status.service_changes import report_change
 from speaker.controlplane.status.service_statuses import BGP_STATUS, L2_STATUS
-from speaker.controlplane.status.takeovers import describe_takeover
+from speaker.controlplane.status.takeovers import describe_takeover, explain_takeover
 from speaker.controlplane.status.writers import ConfigurationStateWriter, ServiceStatusWriter, find_own_pod
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent
@@ -147,21 +147,23 @@ class Reporter:
             if (sent := self._sender.desired_state) is None:
                 continue
             members = {member.name for member in self._dataplane.member_statuses}
-            for change in self.announced.update(self._planner.plan, sent.generation, self._dataplane):
+            for reported in self.announced.update(self._planner.plan, sent.generation, self._dataplane):
+                change = self._note_takeover(reported, members)
                 service = self._watches.services.objects.get(change.service)
                 if event := report_change(change, service, self._node, self._is_reporter):
                     self._record_event(event)
-                self._note_takeover(change, members)
             self.l2_statuses.wake()
 
-    def _note_takeover(self, change: Change, members: set[str]) -> None:
+    def _note_takeover(self, change: Change, members: set[str]) -> Change:
+        """Update the annotations for the ServiceL2Status.  Return the change with the same reason."""
         notes, plan, availability = self.l2_statuses.notes, self._planner.plan, self._dataplane.availability
         if isinstance(change, Assigned):
-            notes[change.service] = describe_takeover(
-                change, self._node, plan, availability, unix_time(), members=members
-            )
+            change = explain_takeover(change, self._node, plan, availability, members)
+            placed_on = plan.services[change.service].placed_on
+            notes[change.service] = describe_takeover(change, self._node, placed_on, unix_time())
         elif isinstance(change, Withdrawn):
             notes.pop(change.service, None)
+        return change
 
     # ------------------------------------------------------------------------------- the data plane's events
 

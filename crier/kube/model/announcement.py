@@ -18,9 +18,11 @@ ENDED: Final = "notAnnounced"
 NODE: Final = "crier.dev/node"
 PROTOCOL: Final = "crier.dev/protocol"
 WHY: Final = "crier.dev/why"
+CAUSE: Final = "crier.dev/cause"
+"""On the Events about a move: its `MoveCause`."""
 REMOVED_BY: Final = "crier.dev/removed-by"
 """On the controller's Event about undone writes: the client, if that has undone only annotations."""
-LENGTHS: Final[Mapping[str, int]] = {NODE: 253, PROTOCOL: 16, WHY: 1000, REMOVED_BY: 200}
+LENGTHS: Final[Mapping[str, int]] = {NODE: 253, PROTOCOL: 16, WHY: 1000, CAUSE: 32, REMOVED_BY: 200}
 """The annotations, and the largest number of characters that is read of each."""
 
 
@@ -32,6 +34,8 @@ class Announcement(Struct, frozen=True):
     """`layer2` or `bgp`."""
     why: str = ""
     """Why the node has begun; "" if it is not known."""
+    cause: str = ""
+    """The `MoveCause`; "" if the address is new, or the cause is not known."""
 
     @property
     def text(self) -> str:
@@ -42,7 +46,8 @@ class Announcement(Struct, frozen=True):
     @property
     def facts(self) -> dict[str, str]:
         """The annotations of the Event."""
-        return {NODE: self.node, PROTOCOL: self.protocol, **({WHY: self.why} if self.why else {})}
+        facts = {NODE: self.node, PROTOCOL: self.protocol, WHY: self.why, CAUSE: self.cause}
+        return {name: value for name, value in facts.items() if value}
 
 
 def pick_facts(annotations: Mapping[str, str] | None) -> dict[str, str]:

@@ -1,13 +1,15 @@
 """Encodes and decodes the annotation in which a Service remembers its last moves, newest first.
 
     {"uid": "5b1f...", "moves": [{"at": "2026-05-04T03:12:09Z", "from": "node-1", "to": "node-2",
-                                  "why": "no answer from node-1"}]}
+                                  "why": "no answer from node-1", "cause": "owner_failed"}]}
 
 The history is only shown to users, and decides nothing.  With the UID of another Service, it is a copy.
+Older releases ignore `cause`, and drop it from all entries when they add one.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Annotated, Final, TypeAlias
 
@@ -25,6 +27,26 @@ MAX_LENGTH: Final = 2048
 """Longest annotation, in characters.  With very long node names, it has fewer moves."""
 MAX_WHY: Final = 160
 MAX_CAUSE: Final = 32
+
+_OLD_TEXTS: Final = {
+    "owner_failed": "no answer from ",
+    "no_speaker": r"\S+: its speaker is not reachable",
+    "stand_in_ended": "the stand-in has ended",
+    "failed_tests": r"\S+: test SYNs failed",
+    "missed_order": r"\S+: its speaker had missed",
+    "preferred": r"(\S+: )?preferredNodeSelectors prefers",
+    "unhealthy": r"\S+: (none of its|it has (none|failed)|it is cut|other nodes|its (kube-proxy|speaker))",
+    "no_candidate": r"\S+: ",
+    "handed_over": r"\S+ hands it over",
+    "placed": "the annotation crier.dev/node names",
+    "hash": "MetalLB's election",
+    "cordon": r"\S+ was cordoned",
+    "terminating_pod": "the pods on ",
+    "pods": "all ready pods",
+    "undone": "clients got no replies",
+    "user": "a user set|crier ",
+}
+"""For each `MoveCause`, how its texts begin.  The first match counts."""
 
 _NodeName: TypeAlias = Annotated[str, msgspec.Meta(min_length=1, max_length=253)]
 
@@ -59,6 +81,11 @@ class _HistoryWire(msgspec.Struct, frozen=True):
 _DECODER: Final = msgspec.json.Decoder(_HistoryWire)
 
 
+def translate_old_text(why: str) -> str:
+    """Return the cause for a text that an older release has stored without a code, or "".  For decoders."""
+    return next((cause for cause, start in _OLD_TEXTS.items() if re.match(start, why)), "")
+
+
 def parse_history(text: str, uid: str) -> tuple[PastMove, ...]:
     """Return the moves of the Service with this UID; none if the annotation is damaged or a copy."""
     if not 0 < len(text) <= MAX_LENGTH:
@@ -67,7 +94,8 @@ def parse_history(text: str, uid: str) -> tuple[PastMove, ...]:
         history = wire.decode(_DECODER, text.encode())
         moves = history.moves[:MAX_MOVES] if history.uid == uid else ()
         return tuple(
-            PastMove.of(parse_time(each.at), each.before, each.after, each.why, each.cause) for each in moves
+            PastMove.of(parse_time(at), before, after, why, cause or translate_old_text(why))
+            for at, before, after, why, cause in map(msgspec.structs.astuple, moves)
         )
     except (DecodeError, ValueError):
         return ()

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from crier.kube.model.move_history import MAX_WHY
+from crier.kube.model.move_history import MAX_CAUSE, MAX_WHY, translate_old_text
 from crier.kube.model.names import find_whole_node_name, shorten_to_label_value
 from crier.kube.model.timestamps import format_time
 from crier.kube.model.wire import MetaWire, Namespaced, ObjectDecoder, OwnerWire, Skipped
@@ -66,8 +66,7 @@ MAX_LISTED: Final = 16
 """Limit for the nodes or clients in one of these annotations."""
 TAKEN_OVER_AT_ANNOTATION: Final = "crier.dev/taken-over-at"
 TAKEOVER_REASON_ANNOTATION: Final = "crier.dev/takeover-reason"
-OWNER_FAILED: Final = "no answer from"
-"""Begins the reason if the speaker has seen the former owner fail."""
+TAKEOVER_CAUSE_ANNOTATION: Final = "crier.dev/takeover-cause"
 UNPLACED_ANNOTATION: Final = "crier.dev/unplaced"
 
 RECONCILED: Final = "Reconciled"
@@ -279,6 +278,8 @@ class ServiceL2Status(ServiceStatus):
     taken_over_at: str = ""
     takeover_reason: str = ""
     """When (RFC 3339) and why the node has taken the VIPs over, if they were placed on another node."""
+    takeover_cause: str = ""
+    """That reason as a `MoveCause`, or as the code of a later release; "" if it is not known."""
     is_unplaced: bool = False
     """True if the node got the VIPs by MetalLB's election, as during a migration."""
 
@@ -287,6 +288,10 @@ class ServiceL2Status(ServiceStatus):
         """Decode the JSON of a ServiceL2Status. Raises DecodeError if it is invalid."""
         meta, _, status = _L2_DECODER.decode(data)
         annotations = meta.annotations or {}
+        why = annotations.get(TAKEOVER_REASON_ANNOTATION, "")[:MAX_WHY]
+        cause = annotations.get(TAKEOVER_CAUSE_ANNOTATION)
+        if cause is None:
+            cause = translate_old_text(why) if why else ""
         return cls(
             **_common(meta, status),
             interfaces=tuple(entry.name for entry in status.interfaces or ()),
@@ -297,7 +302,8 @@ class ServiceL2Status(ServiceStatus):
             unanswered=_split(annotations.get(UNANSWERED_ANNOTATION, "")),
             answered_before_by=annotations.get(ANSWERED_BEFORE_ANNOTATION, ""),
             taken_over_at=annotations.get(TAKEN_OVER_AT_ANNOTATION, "")[:MAX_WHY],
-            takeover_reason=annotations.get(TAKEOVER_REASON_ANNOTATION, "")[:MAX_WHY],
+            takeover_reason=why,
+            takeover_cause=cause[:MAX_CAUSE],
             is_unplaced=UNPLACED_ANNOTATION in annotations,
         )
 

@@ -32,6 +32,8 @@ class Announced(Struct, frozen=True):
     """Those that the L2Advertisements name, or that match their patterns and respond; empty means all."""
     why: str = ""
     """Why this node has begun to respond for one of the addresses."""
+    cause: str = ""
+    """The `MoveCause` for that; "" if the address has not come from another node."""
 
 
 class Assigned(Struct, frozen=True):
@@ -40,6 +42,9 @@ class Assigned(Struct, frozen=True):
     service: str
     addresses: tuple[str, ...]
     why: str = ""
+    cause: str = ""
+    former: str = ""
+    """With a `cause`: the node that the Service has left, if that is known."""
 
 
 class Withdrawn(Struct, frozen=True):
@@ -165,12 +170,19 @@ class AnnouncedServices:
             elif old.addresses != new.addresses:
                 yield Withdrawn(key, old.addresses, "loadBalancerIPChanged", "its addresses changed")
         if new is not None and (old is None or old.addresses != new.addresses):
-            yield Assigned(key, new.addresses, new.why)
+            former = self._find_former_node(plan.services[key]) if new.cause else ""
+            yield Assigned(key, new.addresses, new.why, new.cause, former)
         for address in after.without_interface:
             if address not in before.without_interface:
                 yield NoInterface(key, address)
         if (refusal := after.refusal) is not None:  # such a state has nothing else, so the refusal is new
             yield AddressUsedByNode(key, refusal) if isinstance(refusal, UsedByNode) else LeftOut(key)
+
+    def _find_former_node(self, planned: PlannedService) -> str:
+        """Return the last owner.  After two failovers in a row, the annotation still names the first node."""
+        vips = (vip for address in planned.addresses for vip in find_entries(self._statuses, address))
+        nodes = *(vip.owner for vip in vips), planned.placed_on
+        return next((node for node in nodes if node and node != self._node), "")
 
     def _withdraw(self, plan: L2Plan, key: str, before: Announced, *, lacks_interface: bool) -> Withdrawn:
         if lacks_interface:
@@ -216,7 +228,7 @@ def _read_vip_statuses(plan: L2Plan, planned: PlannedService, vips: list[VipStat
     without_interface = tuple(vip.address for vip in owned if vip.missing_interfaces)
     interfaces = _interfaces(plan.selections[planned.selection_index].interfaces, responding)
     if responding:
-        announced = Announced(planned.addresses, interfaces, responding[0].why)
+        announced = Announced(planned.addresses, interfaces, responding[0].why, responding[0].cause)
         return _LocalState(announced, without_interface, interfaces=interfaces)
     if away_node := next((vip.stand_in_for for vip in vips if vip.stand_in_for), ""):
         return _LocalState(without_interface=without_interface, stand_in_for=away_node, interfaces=interfaces)

@@ -33,9 +33,9 @@ def report_change(
     `service`: None if the Service was deleted.  `node`: this speaker's.
     """
     match change:
-        case Assigned(key, addresses, why):
+        case Assigned(key, addresses, why, cause):
             log.info("serviceAnnounced", service=key, ips=addresses, protocol="layer2", why=why)
-            return events.assigned(service, node, why=why) if service else None
+            return events.assigned(service, node, why=why, cause=cause) if service else None
         # An Event only if no other node announces the Service either.
         case Withdrawn(key, addresses, reason, text, no_successor):
             log.info("serviceWithdrawn", service=key, ips=addresses, reason=reason, why=text)
