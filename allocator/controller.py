@@ -139,8 +139,8 @@ class Controller:
         self._reservations_seen: object = None
         self._nodes_changed = False
         self._node_addresses = ReservedNodeAddresses()
-        self._next_conflict_expiry = inf
-        """Unix time at which the first report of an address that another host has expires."""
+        self._next_report_expiry = inf
+        """Unix time at which the first report expires: of an address that another host has, or of a doubt."""
         self._had_peers = False
         """True if the cluster had a BGPPeer in the last pass."""
         self._has_listed_slices = False
@@ -273,7 +273,7 @@ class Controller:
                 *(each.next_at for each in with_timers),
                 self._features.next_at,
                 unix_time() + self.failures.retry_interval,
-                self._next_conflict_expiry,
+                self._next_report_expiry,
                 *self.updater.paused_until.values(),
             )
             await self._wakeup.wait(trio.current_time() + max(0.0, next_at - unix_time()))
@@ -340,7 +340,7 @@ class Controller:
         config.read_advertisements(self.l2_advertisements)
         has_new_pools = yield from config.read_pools(self.pools, now)
         self._nodes_changed |= has_new_pools  # a new pool may offer the address of a node
-        if self._nodes_changed or min(self._node_addresses.next_at, self._next_conflict_expiry) <= now:
+        if self._nodes_changed or min(self._node_addresses.next_at, self._next_report_expiry) <= now:
             self._read_nodes(now)
         if has_new_pools or config.advertisements != old_advertisements:
             self._placement.configure(self.allocator.table.pools.pools.values(), config.advertisements)
@@ -367,7 +367,7 @@ class Controller:
                 services[write.service],
                 changes.received_at.get(write.service, monotonic()),
             )
-            self.updater.send(placement.add_node_to_write(write, service), service, received_at, now)
+            self.updater.send(placement.add_node_to_write(write, service, now), service, received_at, now)
             if write.service in self.updater.queue.busy:
                 queued.add(write.service)
             yield
@@ -404,10 +404,11 @@ class Controller:
         # Services get suspect addresses last: pod ranges, the subnets' network and broadcast addresses, and
         # those at which another host has replied to a speaker's ARP probe (`taken`).
         taken = merge_unexpired_taken((lease.taken for lease in node_leases), now)
-        self._next_conflict_expiry = min(map(taken_expires_at, taken.values()), default=inf)
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
         self.allocator.set_suspect_addresses(find_pod_ranges(nodes.values()), subnet_addresses, taken)
-        self._placement.set_nodes(nodes, states, node_leases)
+        self._placement.set_nodes(nodes, states, node_leases, now)
+        expiries = self._placement.chooser.doubts_expire_at, *map(taken_expires_at, taken.values())
+        self._next_report_expiry = min(expiries)
         snapshot = NodeSnapshot(
             nodes, states, node_leases, self.node_leases.synced, self.peers.objects.values()
         )

@@ -1,9 +1,8 @@
-"""Chooses the node for a new layer 2 VIP: the node of its pods, or else the node with the fewest VIPs.
+"""Chooses the node for a new layer 2 VIP.  It collects the facts, and `crier/election/ranking.py` decides.
 
 `placement.py` asks when a Service gets its VIP, and before it moves one.  The choice is among the VIP's
-*candidates*, the nodes that may announce it (`crier/election/candidates.py`), and only among those that
-`preferredNodeSelectors` prefers most.  Endpoints exclude no node here, even with externalTrafficPolicy Local,
-because the first endpoint usually appears after the address.
+*candidates*, the nodes that may announce it (`crier/election/candidates.py`).  Endpoints exclude no node
+here, even with externalTrafficPolicy Local, because the first endpoint usually appears after the address.
 """
 
 from __future__ import annotations
@@ -13,10 +12,13 @@ from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Final, NamedTuple
 
 from crier.election.candidates import NodeSelection, ServiceOptions, decide_candidates, select_nodes
 from crier.election.cluster_state import Configuration
+from crier.election.moves import find_preferred_nodes, list_avoided
+from crier.election.ranking import ClusterFacts, Doubt, Reason, VipFacts, find_worst, rank_nodes
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.node import Node
@@ -37,12 +39,8 @@ class NodeChoice(NamedTuple):
     """The chosen node; "" if there is no candidate, for example because only BGP announces the Service."""
     refusal: str = ""
     """Why the requested node was not chosen; "" if it was, or if none was requested."""
-
-
-class _Preferred(NamedTuple):
-    nodes: frozenset[str]
-    usable: frozenset[str]
-    """Those of them that have a speaker and a working interface, and are not about to leave."""
+    reason: str = ""
+    """The `Reason` for the node's rank; "" if the VIP has joined another Service on its node."""
 
 
 class NodeChooser:
@@ -55,11 +53,11 @@ class NodeChooser:
         """The nodes whose speakers reach only a minority of all speakers, as while a cluster boots."""
         self._options = options
         self._usable: AbstractSet[str] = frozenset()
-        """The nodes that have a speaker, and are not cordoned, unready or being deleted.
-
-        While a cluster boots, nodes without a speaker count, too.  Otherwise the node whose speaker starts
-        first would get all VIPs.
-        """
+        """The nodes that have a speaker or are booting, and are not cordoned, unready or being deleted."""
+        self._doubts: Mapping[int | None, Mapping[str, Doubt]] = {None: {}}
+        """The worst doubt about each node, by network ID.  Those under None hold in all networks."""
+        self.doubts_expire_at = inf
+        """The Unix time at which the first of the speakers' reports expires."""
         self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
         self._selections: dict[tuple[L2Advertisement, ...], NodeSelection] = {}
         """A cache of the nodes that each set of L2Advertisements selects."""
@@ -73,22 +71,39 @@ class NodeChooser:
         nodes: Mapping[str, Node],
         states: Collection[ConfigurationState],
         node_leases: Iterable[NodeFacts],
+        now: float,
     ) -> bool:
         """Replace the nodes.  Return whether a choice may have another result now.
 
-        Each running speaker has one of the `states`, and publishes its node's subnets in its node Lease.
+        Each running speaker has one of the `states`, and publishes its node's subnets and its doubts about
+        other nodes in its node Lease.  Call this again at `doubts_expire_at`.
         """
         with_speaker = {state.node for state in states if state.node}
         # What each speaker has published about its node.  Older speakers use their ConfigurationState for it.
         facts = combine_node_facts(node_leases, states)
         subnets = find_node_subnets(nodes, facts)
         self.in_minority = {each.node for each in facts if each.in_minority} & with_speaker
+        # While a cluster boots, the node whose speaker starts first must not get all VIPs.
         is_booting = bool(self.in_minority) or not with_speaker
-        staying = {name for name, node in nodes.items() if not node.leaving}
-        usable = staying if is_booting else staying & with_speaker
-        if (nodes, usable, subnets) == (self.nodes, self._usable, self._subnets):
-            return False
-        self.nodes, self._usable, self._subnets = dict(nodes), usable, subnets
+        ready = {name for name, node in nodes.items() if node.ready}
+        working = ready if is_booting else ready & with_speaker
+        self._usable = {name for name in working if not nodes[name].leaving}
+        # A Lease outlasts its speaker, and the ConfigurationState outlasts a node that has lost power.
+        leases = (each for each in facts if each.node in ready and each.node in with_speaker)
+        reports = [report for each in leases for report in each.doubts if now < report.expires_at]
+        self.doubts_expire_at = min((each.expires_at for each in reports), default=inf)
+        doubts: dict[int | None, set[Doubt]] = {
+            None: {
+                Doubt(name, Reason.CORDONED if name in working else Reason.UNHEALTHY)
+                for name in nodes.keys() - self._usable
+            }
+        }
+        for report in reports:
+            doubts.setdefault(report.network_id, set()).add(Doubt(report.node, report.reason))
+        before, self._doubts = self._doubts, {network: find_worst(each) for network, each in doubts.items()}
+        if (nodes, subnets) == (self.nodes, self._subnets):
+            return self._doubts != before
+        self.nodes, self._subnets = dict(nodes), subnets
         self._selections.clear()
         return True
 
@@ -101,11 +116,12 @@ class NodeChooser:
         requested: str,
         pod_node: str,
         vip_counts: Counter[str],
+        now: float,
     ) -> NodeChoice:
         """Return the node for a Service with these addresses from this pool.
 
-        The `requested` node wins if it is a candidate.  Next comes `pod_node`, the node of all its pods.
-        Both may be "".  `vip_counts`: the number of VIPs on each node.
+        The `requested` node wins if it is a candidate.  `pod_node` is the node of all its pods.  Both may be
+        "".  `vip_counts`: the number of VIPs on each node.  `now`: the Unix time.
         """
         selection = self._select_nodes(service, pool)
         if selection is None:
@@ -118,28 +134,25 @@ class NodeChooser:
         if not decision.candidates:
             return NodeChoice()
         if requested in decision.candidates:
-            return NodeChoice(requested)
-        preferred = self._find_preferred(selection, addresses)
-        # If none of the preferred nodes is usable at present, one of them still gets the VIP.
-        allowed = preferred.usable or preferred.nodes
-        options = [name for name in decision.candidates if name in allowed]
-        # Of nodes with equally many VIPs, `min` takes the first candidate, by MetalLB's election hash.
-        node = pod_node if pod_node in options else min(options, key=vip_counts.__getitem__)
+            return NodeChoice(requested, reason=Reason.PLACED)
+        tiers, doubts = self._find_tiers_and_doubts(selection, service, addresses, now)
+        vip = VipFacts(decision.candidates, [*map(len, tiers)], doubts=doubts, ready_nodes={pod_node})
+        best = next(rank_nodes(vip, ClusterFacts(self._doubts[None], vip_counts=vip_counts)))
         if not requested:
-            return NodeChoice(node)
+            return NodeChoice(best.name, reason=best.reason)
         exclusion = decision.why_not_candidate(requested) if requested in self.nodes else None
-        return NodeChoice(node, exclusion.text if exclusion else "there is no such node")
+        return NodeChoice(best.name, exclusion.text if exclusion else "there is no such node", best.reason)
 
-    def may_move_to(self, node: str, service: Service, addresses: tuple[str, ...], pool: str) -> bool:
-        """Return whether the node is a usable candidate for the Service, and no other is more preferred."""
+    def may_move_to(
+        self, node: str, service: Service, addresses: tuple[str, ...], pool: str, now: float
+    ) -> bool:
+        """Return whether the node is a candidate without a doubt, and no such node is more preferred."""
         selection = self._select_nodes(service, pool)
-        return selection is not None and node in self._find_preferred(selection, addresses).usable
-
-    def prefers(self, node: str, other: str, service: Service, pool: str) -> bool:
-        """Return whether `preferredNodeSelectors` put `node` into a better tier than `other`."""
-        selection = self._select_nodes(service, pool)
-        tiers = [tier for tier in selection.tiers if node in tier or other in tier] if selection else []
-        return len(tiers) == 2 and node in tiers[0]
+        if selection is None or node in self._doubts[None]:
+            return False
+        tiers, doubts = self._find_tiers_and_doubts(selection, service, addresses, now)
+        preferred = find_preferred_nodes(tiers, ClusterFacts(self._doubts[None]), doubts)
+        return node in (preferred or ()) and node not in find_worst(doubts)
 
     def is_usable(self, node: str) -> bool:
         """Return whether the node gets VIPs: it has a speaker, and is not about to leave."""
@@ -157,18 +170,21 @@ class NodeChooser:
         taints = self.nodes[name].taints if name in self.nodes else ()
         return any(each.effect in REPELLING and not each.key.startswith(_TOLERATED_TAINTS) for each in taints)
 
-    def _find_preferred(self, selection: NodeSelection, addresses: tuple[str, ...]) -> _Preferred:
-        """Return the most preferred of the selected nodes that may announce these VIPs."""
+    def _find_tiers_and_doubts(
+        self, selection: NodeSelection, service: Service, addresses: tuple[str, ...], now: float
+    ) -> tuple[list[frozenset[str]], list[Doubt]]:
+        """Return the tiers of these VIPs' candidates, and the doubts that do not hold for all VIPs."""
         # For 192.0.2.10, only the nodes with an interface in 192.0.2.0/24 count, if nodes have that subnet.
         vip_subnets = selection.subnets.find_zones(map(parse_address, addresses))
         in_subnet = selection.restrict_to_subnets(vip_subnets)
         drained = selection.find_drained_nodes(addresses)  # `crier drain` has told them to give up these VIPs
-        # `preferredNodeSelectors` groups the nodes into tiers, the best first.
-        for tier in in_subnet.tiers:
-            if nodes := tier.difference(drained):
-                interface_down = selection.subnets.find_nodes_with_interface_down(vip_subnets)
-                return _Preferred(nodes, usable=nodes.intersection(self._usable) - interface_down)
-        return _Preferred(frozenset(), usable=frozenset())
+        interface_down = selection.subnets.find_nodes_with_interface_down(vip_subnets)
+        doubts = [
+            *(Doubt(name, Reason.UNHEALTHY) for name in interface_down),
+            *self._doubts.get(in_subnet.network_id, {}).values(),
+            *list_avoided([service], now),
+        ]
+        return [nodes for tier in in_subnet.tiers if (nodes := tier.difference(drained))], doubts
 
     def _find_advertisements(self, service: Service, pool: str) -> tuple[L2Advertisement, ...]:
         if self.configuration is None or pool not in self.configuration.pools.pools:

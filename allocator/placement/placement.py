@@ -116,11 +116,12 @@ class Placement:
         self,
         nodes: Mapping[str, Node],
         states: Collection[ConfigurationState],
-        node_leases: Iterable[NodeFacts] = (),
+        node_leases: Iterable[NodeFacts],
+        now: float,
     ) -> None:
-        """Replace the nodes.  `states` show which speakers run, and `node_leases` have the nodes' subnets."""
+        """Replace the nodes.  `states` show which speakers run, and `node_leases` have what they publish."""
         before = self.chooser.nodes
-        if self.chooser.set_nodes(nodes, states, node_leases):  # a choice may have another result now
+        if self.chooser.set_nodes(nodes, states, node_leases, now):  # a choice may have another result now
             self._handle_new_candidates()
             # An older speaker may have offered its VIPs before the controller saw the cordon.
             cordoned = {name for name, node in nodes.items() if node.cordoned and node != before.get(name)}
@@ -173,7 +174,9 @@ class Placement:
         # If the previous annotation named the announcing node, a difference now means that the annotation was
         # edited, and not that the VIP has failed over.
         is_edit = annotated in self.chooser.nodes and previous == announcing
-        is_failover = any(each.takeover_cause == MoveCause.OWNER_FAILED for each in self._statuses.groups[key])
+        is_failover = any(
+            each.takeover_cause == MoveCause.OWNER_FAILED for each in self._statuses.groups[key]
+        )
         if self._displaced.note_and_check_overdue(
             key, announcing, annotated, is_edit=is_edit, is_failover=is_failover, now=now
         ):
@@ -226,15 +229,15 @@ class Placement:
 
     # -------------------------------------------------------------------------------------- new VIPs
 
-    def add_node_to_write(self, write: StatusWrite, service: Service) -> StatusWrite:
+    def add_node_to_write(self, write: StatusWrite, service: Service, now: float) -> StatusWrite:
         """Add the node to a write that changes the addresses of a Service."""
         if not write.addresses:
             return write
         with self.boundary.contain(service.key):
-            return self._add_node(write, service)
+            return self._add_node(write, service, now)
         return with_node(write, service, service.placed_on)
 
-    def _add_node(self, write: StatusWrite, service: Service) -> StatusWrite:
+    def _add_node(self, write: StatusWrite, service: Service, now: float) -> StatusWrite:
         key, annotated = service.key, service.annotations.get(NODE_ANNOTATION, "")
         if write.addresses[0] in service.ingress_ips:  # it keeps its first address, and so its node
             return with_node(write, service, annotated or self.vips.node_of(key))
@@ -242,7 +245,7 @@ class Placement:
         chosen_by_user = "" if is_node_chosen_by_crier(service) else annotated
         # Another client may have removed the address and the annotation.  The VIP still is where it was.
         requested = chosen_by_user or self._announcing_node(key)
-        node, refusal = self._choose(service, write.addresses, write.pool, requested)
+        node, refusal, _ = self._choose(service, write.addresses, write.pool, requested, now)
         # No Service has had this address, so it has no connections, and may follow its pods untested.
         if not requested and next(self.vips.services_with(write.addresses), None) is None:
             self._timing.note_new_address(key)
@@ -254,7 +257,9 @@ class Placement:
             return with_node(write, service, node, events.node_refused(key, annotated, refusal, node))
         return with_node(write, service, node)
 
-    def _choose(self, service: Service, addresses: tuple[str, ...], pool: str, requested: str) -> NodeChoice:
+    def _choose(
+        self, service: Service, addresses: tuple[str, ...], pool: str, requested: str, now: float
+    ) -> NodeChoice:
         """Choose a node for new addresses.  A Service that shares an address gets the node of its group."""
         sharers = (sharer for sharer in self.vips.services_with(addresses) if sharer != service.key)
         if node := next(filter(None, map(self.vips.node_of, sharers)), ""):
@@ -262,7 +267,13 @@ class Placement:
         pods = self.endpoints.find_pod_nodes([service.key])
         pod_node = pods.only_node if pods.ready else ""  # while pods start, further ones may appear
         return self.chooser.choose(
-            service, addresses, pool, requested=requested, pod_node=pod_node, vip_counts=self.vips.counts
+            service,
+            addresses,
+            pool,
+            requested=requested,
+            pod_node=pod_node,
+            vip_counts=self.vips.counts,
+            now=now,
         )
 
     # ---------------------------------------------------------------------- VIPs that have an address
@@ -280,7 +291,7 @@ class Placement:
             self._should_place_unplaced = not self._unplaced.isdisjoint(blocked)
             for key in sorted(self._unplaced - blocked):
                 with self.boundary.contain(key):
-                    self._place_late(services[key])
+                    self._place_late(services[key], now)
                 yield
         if knows_pods:
             keys, self._to_review = self._to_review.union(self._timing.take_expired(now)), set()
@@ -302,10 +313,10 @@ class Placement:
                     self._due_annotations[sharer] = node
             yield
 
-    def _place_late(self, service: Service) -> None:
+    def _place_late(self, service: Service, now: float) -> None:
         """Choose a node for a Service that could not get one together with its address."""
         addresses, pool = self._read_addresses(service), self._find_pool(service)
-        if addresses and (node := self._choose(service, addresses, pool, "").node):
+        if addresses and (node := self._choose(service, addresses, pool, "", now).node):
             self._unplaced.discard(service.key)
             self._due_annotations[service.key] = node
             self.vips.put(service.key, addresses, node)
@@ -326,7 +337,7 @@ class Placement:
         former = failed_moves.find_node_to_return_to(statuses, state.placed_on)
         if self._may_return_to(former, state, now):
             self._due_moves[group_key] = DueMove(former, is_undo=True)
-        elif move is not None and self._may_move_all(members, move):
+        elif move is not None and self._may_move_all(members, move, now):
             self._due_moves[group_key] = move
         elif move is not None:
             self._refused_moves.add(group_key)
@@ -359,18 +370,18 @@ class Placement:
         is_local = any(each.has_local_policy for each in members)
         return MoveReason.TERMINATING_POD if is_local else MoveReason.PODS
 
-    def _may_move_all(self, members: Collection[Service], move: DueMove) -> bool:
+    def _may_move_all(self, members: Collection[Service], move: DueMove, now: float) -> bool:
         if move.reason is not None and move.reason.is_urgent:  # a cordoned node or a terminating pod
             # The speaker has chosen among the most preferred nodes that can serve.  With the policy Local,
             # these depend on all endpoints, which only speakers keep.
             return self.chooser.is_usable(move.node)
         # As in `find_move`, a Service that no node announces does not hold the others back.
         announced = [each for each in members if self.is_announced(each.key)]
-        return all(self._may_move(each, move.node) for each in announced or members)
+        return all(self._may_move(each, move.node, now) for each in announced or members)
 
-    def _may_move(self, service: Service, node: str) -> bool:
+    def _may_move(self, service: Service, node: str, now: float) -> bool:
         addresses = self.vips.addresses_of(service.key)
-        return self.chooser.may_move_to(node, service, addresses, self._find_pool(service))
+        return self.chooser.may_move_to(node, service, addresses, self._find_pool(service), now)
 
     def _find_pool(self, service: Service) -> str:
         """Return the pool of a Service's VIPs, or "".  The annotation with its name may be missing."""

@@ -31,7 +31,7 @@ EVERYWHERE = (L2Advertisement(name="all"),)
 def make_placement() -> Placement:
     """Return the placement of a cluster with the nodes `a` and `b`."""
     placement = Placement(ServiceOptions())
-    placement.set_nodes({name: Node(name=name) for name in "ab"}, [])
+    placement.set_nodes({name: Node(name=name) for name in "ab"}, [], (), 0.0)
     return placement
 
 
@@ -168,7 +168,9 @@ class SimulatedCluster:
     def _place(self, writes: tuple[StatusWrite, ...]) -> Iterator[StatusWrite]:
         """Yield the writes with their nodes, and the writes of annotations that follow a VIP."""
         assert self.placement is not None
-        yield from (self.placement.add_node_to_write(write, self.services[write.service]) for write in writes)
+        yield from (
+            self.placement.add_node_to_write(write, self.services[write.service], 0.0) for write in writes
+        )
         blocked = {*self.under_way, *(write.service for write in writes)}
         run_at_once(self.placement.plan_moves(self.services, blocked, self.now, knows_pods=True))
         for write in self.placement.take_writes(self.services, blocked, 10, self.now):

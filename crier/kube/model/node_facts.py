@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from crier.kube.model.addresses import Address, parse_address, parse_valid_addresses
 from crier.kube.model.gossip_port import GOSSIP_PORT_ANNOTATION, PublishedPort
+from crier.kube.model.node_doubts import DOUBTS_ANNOTATION, ReportedDoubt, format_doubts, parse_doubts
 from crier.kube.model.node_report import lease_document, read_lease, read_node
 from crier.kube.model.states import (
     NODE_SUBNETS_ANNOTATION,
@@ -91,6 +92,8 @@ class NodeFacts(PublishedFacts, Namespaced):
     """Value of `LAN_REPORT_ANNOTATION`."""
     gossip_port: PublishedPort | None = None
     """None if the speaker is an older one, or runs without gossip."""
+    doubts: tuple[ReportedDoubt, ...] = ()
+    """What this speaker reports against other nodes."""
     from_annotations: bool = False
     """True if the facts come from an older speaker's ConfigurationState, not from a Lease.  They are lost
     during an update then, because Kubernetes deletes that object together with the Pod.
@@ -117,6 +120,7 @@ class NodeFacts(PublishedFacts, Namespaced):
             lan_addresses=annotations.get(LAN_ADDRESSES_ANNOTATION, ""),
             lan_report=annotations.get(LAN_REPORT_ANNOTATION, ""),
             gossip_port=PublishedPort.parse(annotations.get(GOSSIP_PORT_ANNOTATION, "")),
+            doubts=parse_doubts(annotations.get(DOUBTS_ANNOTATION, "")),
         )
 
 
@@ -149,6 +153,7 @@ def facts_document(
     taken: Mapping[Address, Taken] | None = None,
     node_macs: Mapping[str, str] | None = None,
     gossip_port: PublishedPort | None = None,
+    doubts: Iterable[ReportedDoubt] | None = None,
 ) -> dict[str, Any]:
     """Return the Lease with the facts about a node, for server-side apply.
 
@@ -156,6 +161,7 @@ def facts_document(
         uid: the UID of the Node, with which Kubernetes deletes the Lease.
         facts: the values of annotations by their names; None for one that is not in use.
         former, confirmed, other_hosts, taken, node_macs, gossip_port: these fields of `NodeFacts`.
+        doubts: None leaves their annotation out.
     """
     newest = sorted(former, key=lambda address: (-former[address], str(address)))[:MAX_ADDRESSES]
     lists = {
@@ -166,6 +172,8 @@ def facts_document(
         NODE_MACS_ANNOTATION: format_node_macs(node_macs or {}),
         GOSSIP_PORT_ANNOTATION: str(gossip_port or ""),
     }
+    if doubts is not None:
+        lists[DOUBTS_ANNOTATION] = format_doubts(doubts)
     # Set unused annotations to "", because an apply does not remove one that another field manager has added.
     annotations = {name: value or "" for name, value in facts.items()}
     # For the subnets, "" means that there are none, so unknown subnets need a value of their own.

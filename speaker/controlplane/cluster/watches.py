@@ -249,6 +249,7 @@ class Watches:
                 egress_ports=None,
                 lan_report="",
                 gossip_port=None,
+                doubts=(),
             )
             for each in self.list_node_facts()
         )

@@ -4,6 +4,7 @@ The Lease has (`crier/kube/model/node_facts.py`):
 
 - the *facts*: the node's addresses and subnets, and whether its speaker reaches a majority of the speakers;
 - the speaker's gossip port;
+- *doubts* about other nodes, which the controller then ranks last (`doubts.py`);
 - *other hosts*: the node's gateways, and the API servers;
 - *former* addresses, which the node had in the last ten minutes;
 - *taken* addresses, for which another host has replied to an ARP probe;
@@ -32,6 +33,7 @@ from crier.kube.model.gossip_port import PublishedPort
 from crier.kube.model.lease import CONTROLLER_LEASE, Lease
 from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_addresses import parse_annotation
+from crier.kube.model.node_doubts import ReportedDoubt
 from crier.kube.model.node_facts import NodeFacts, facts_document
 from crier.kube.model.other_hosts import Role
 from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION
@@ -45,6 +47,7 @@ from speaker.api_writer import WATCH_TIMEOUT, Writer
 from speaker.controlplane.cluster.gossip_peers import find_former_port
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.node_facts.collect import FactCollector
+from speaker.controlplane.node_facts.doubts import list_doubts_to_report
 from speaker.controlplane.node_facts.node_macs import NodeMacs
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import VipStatus
@@ -143,6 +146,7 @@ def _list_written_fields(lease: NodeFacts) -> tuple[object, ...]:
         lease.taken,
         lease.node_macs,
         lease.gossip_port,
+        lease.doubts,
     )
 
 
@@ -164,7 +168,7 @@ class NodeLeaseWriter(Writer):
     ) -> None:
         """Create the writer.  `on_change` is called when `needs_annotations` has changed."""
         super().__init__(api, settings, on_error)
-        self._leases, self._nodes = watches.node_leases, watches.nodes
+        self._leases, self._nodes, self._states = watches.node_leases, watches.nodes, watches.config_states
         self._settings, self._dataplane, self._facts = settings, dataplane, facts
         self._on_change = on_change
         self._is_forbidden = False
@@ -207,6 +211,13 @@ class NodeLeaseWriter(Writer):
         gossip_runs = members is not None and not members.problem
         former = 0 if gossip_runs else find_former_port(settings, existing)
         return PublishedPort(settings.ml_bind_port, settings.pod_name, former)
+
+    def _collect_doubts(self, published: tuple[ReportedDoubt, ...], now: float) -> tuple[ReportedDoubt, ...]:
+        """Return the doubts to publish.  A new speaker keeps the former one's until it has joined."""
+        if not self._dataplane.has_joined:
+            return published
+        known = {state.node for state in self._states.objects.values()}
+        return list_doubts_to_report(self._node, self._dataplane.availability, known, published, now)
 
     @property
     def needs_annotations(self) -> bool:
@@ -260,7 +271,9 @@ class NodeLeaseWriter(Writer):
         other_hosts = self._facts.describe_other_hosts()
         taken, macs = self._collect_taken(existing, now), self.node_macs.nodes
         port = self._describe_gossip_port(existing)
-        wanted = (dict(facts), former, confirmed, other_hosts, taken, macs, port)
+        published = existing.doubts if existing else ()
+        doubts = self._collect_doubts(published, now)
+        wanted = (dict(facts), former, confirmed, other_hosts, taken, macs, port, doubts)
         # After a refusal, write even without a change: only a successful write ends `_is_forbidden`.
         if existing is None or _list_written_fields(existing) != wanted or self._is_forbidden:
             log.info("node_record_changed", addresses=facts[NODE_ADDRESSES_ANNOTATION], former=len(former))
@@ -274,6 +287,7 @@ class NodeLeaseWriter(Writer):
                 taken=taken,
                 node_macs=macs,
                 gossip_port=port,
+                doubts=doubts if doubts or published else None,
             )
             await self._api.apply(
                 resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER

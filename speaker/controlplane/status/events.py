@@ -38,7 +38,9 @@ class Event(Struct, frozen=True):
     """The annotations of the Event."""
 
 
-def assigned(service: Service, node: str, protocol: str = "layer2", *, why: str = "", cause: str = "") -> Event:
+def assigned(
+    service: Service, node: str, protocol: str = "layer2", *, why: str = "", cause: str = ""
+) -> Event:
     """Return the event which says that `node` now announces a Service.  `protocol`: `layer2` or `bgp`.
 
     `why`: the reason, which MetalLB does not name.  `cause`: its `MoveCause`.

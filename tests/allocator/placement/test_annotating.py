@@ -63,7 +63,7 @@ def test_a_restored_service_goes_to_its_pods_without_a_warning(world: World, sav
         service=restored.key, uid="", resource_version="1", addresses=("10.20.30.2",), pool=POOL
     )
     # `add_node_to_write` adds the node and the mark (`chosen_node`) to the write of the address.
-    placed = world.placement.add_node_to_write(write, restored)
+    placed = world.placement.add_node_to_write(write, restored, world.now)
     assert (placed.node, placed.chosen_node, placed.events) == ("node-2", "node-2", ())
 
 
@@ -99,14 +99,14 @@ def test_a_write_of_addresses_keeps_the_vip_in_place(world: World, before, owner
     """
     world.set_pods("web", node_2="ready")
     world.report_owner("web", *filter(None, [owner]))
-    placed = world.placement.add_node_to_write(world.writes[0], before)
+    placed = world.placement.add_node_to_write(world.writes[0], before, world.now)
     assert (placed.node, placed.chosen_node, placed.events) == (node, mark, ())
     cleared = StatusWrite(service=before.key, uid="", resource_version="1", addresses=(), pool="")
-    assert world.placement.add_node_to_write(cleared, before) == cleared
+    assert world.placement.add_node_to_write(cleared, before, world.now) == cleared
 
 
 def test_the_replacement_of_a_user_s_impossible_choice_is_marked_and_explained(world: World) -> None:
     world.set_nodes(node("node-1"), node("node-3", excluded=True))
-    placed = world.placement.add_node_to_write(world.writes[0], PINNED)
+    placed = world.placement.add_node_to_write(world.writes[0], PINNED, world.now)
     assert (placed.node, placed.chosen_node) == ("node-1", "node-1")
     assert "exclude" in placed.events[0].message

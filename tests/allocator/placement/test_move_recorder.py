@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 import pytest
@@ -24,6 +25,10 @@ def world() -> World:
 
 def history(world: World, key: str = WEB) -> list[str]:
     return [f"{each.before} {each.after}: {each.why}" for each in world.services[key].past_moves]
+
+
+def causes(world: World) -> list[str]:
+    return [each.cause for each in world.services[WEB].past_moves]
 
 
 def pin(world: World, node: str) -> None:
@@ -82,6 +87,7 @@ def test_a_users_move_is_recorded_once_it_has_happened(world: World) -> None:
     world.run_pass()
     world.wait(1000.0)
     assert history(world) == ["node-1 node-3: a user set the annotation crier.dev/node"]
+    assert causes(world) == ["user"]
 
 
 def test_the_controller_gives_up_if_a_webhook_removes_the_history(world: World) -> None:
@@ -122,14 +128,34 @@ def test_a_waiting_entry_does_not_undo_the_users_next_change(world: World, chang
     assert not world.lose_writes()
 
 
-def test_a_preference_explains_a_return_for_which_the_speaker_has_no_reason(world: World) -> None:
+def test_the_controller_does_not_guess_that_a_preference_has_moved_a_vip(world: World) -> None:
     preferred = [{"weight": 1, "preference": {"matchLabels": {"fast": "yes"}}}]
     nodes = Node(name="node-1", labels={"fast": "yes"}), Node(name="node-2")
     world.configure(*nodes, preferredNodeSelectors=preferred)
     for owner in ("node-2", "node-1"):
         world.report_owner("web", owner)
         world.wait(SETTLE_DELAY)
-    assert history(world) == [
-        "node-2 node-1: preferredNodeSelectors prefers node-1",
-        "node-1 node-2: the speaker gave no reason",
+    assert history(world)[0] == "node-2 node-1: the speaker gave no reason"
+    assert causes(world) == ["", ""]
+
+
+def test_the_history_and_the_event_have_the_speakers_cause(world: World) -> None:
+    world.report_owner("web", "node-2", takeover_reason="power", takeover_cause="owner_failed")
+    world.wait(SETTLE_DELAY)
+    (event,) = world.writes[0].events
+    assert (causes(world), event.cause) == (["owner_failed"], "owner_failed")
+    assert event.message.endswith('not on "node-1": power')
+
+
+@pytest.mark.parametrize("reason", ["CORDON", "TERMINATING_POD", "PODS"])
+def test_the_controller_stores_the_cause_of_its_own_move(world: World, reason: str) -> None:
+    world.set_pods("web", node_2="ready")
+    world.report_owner("web", "node-1", safe_to="node-2", move_reason=reason)
+    world.run_pass()
+    world.report_owner("web", "node-2", unanswered=("TCP/80/192.0.2.9",), answered_before_by="node-1")
+    world.run_pass()
+    assert [event.cause for write in world.writes for event in write.events] == [reason.lower(), "undone"]
+    assert [each["cause"] for each in json.loads(world.writes[-1].moves)["moves"]] == [
+        "undone",
+        reason.lower(),
     ]

@@ -103,7 +103,7 @@ def test_a_new_vip_gets_no_node_whose_interface_in_its_subnet_has_failed() -> No
         ConfigurationState(namespace="metallb-system", name=name, node=name, node_subnets=text)
         for name, text in subnets.items()
     ]
-    world.placement.set_nodes({name: node(name) for name in "abc"}, states)
+    world.placement.set_nodes({name: node(name) for name in "abc"}, states, (), world.now)
     assert {world.allocate(f"s{number}", f"10.20.30.{number}") for number in range(5)} == {"a"}
 
 
@@ -189,19 +189,19 @@ def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: Wo
     assert world.count_per_node()[NODES[0]] == 2, "the others do not return"
 
 
-@pytest.mark.parametrize("reason", ["no answer from a", "a: its speaker is not reachable"])
-def test_the_annotation_follows_a_failover_as_soon_as_the_majority_is_back(world: World, reason: str) -> None:
+@pytest.mark.parametrize("cause", ["owner_failed", "no_speaker"])
+def test_the_annotation_follows_a_failover_as_soon_as_the_majority_is_back(world: World, cause: str) -> None:
     before = world.allocate("web", "10.20.30.1")
     after = next(name for name in NODES if name != before)
     world.set_nodes(*map(node, NODES), minority=after)
-    world.report_owner("web", after, takeover_reason=reason)
+    world.report_owner("web", after, takeover_cause=cause)
     world.wait(SETTLE_DELAY)
     world.wait(10.0)
     world.set_nodes(*map(node, NODES))
     world.run_pass()
     assert world.node_of("web") == before, "the VIP may return after a partition"
     world.wait(REUNION_DELAY)
-    assert world.node_of("web") == (after if "no answer" in reason else before), "the other is a boot"
+    assert world.node_of("web") == (after if cause == "owner_failed" else before), "the other is a boot"
 
 
 def test_speakers_have_more_time_to_obey_an_edited_annotation(world: World) -> None:
@@ -289,7 +289,9 @@ def test_vips_are_spread_evenly_if_the_first_speaker_has_just_started() -> None:
     world = World()
     world.configure()
     first = ConfigurationState(namespace="metallb-system", name="speaker", node=NODES[0], in_minority=True)
-    world.placement.set_nodes({name: node(name) for name in NODES}, [first])  # while booting, all nodes count
+    world.placement.set_nodes(
+        {name: node(name) for name in NODES}, [first], (), world.now
+    )  # while booting, all count
     for number in range(10):
         world.allocate(f"s{number}", f"10.20.30.{number}")
     assert world.count_per_node() == dict.fromkeys(NODES, 2)
@@ -305,7 +307,7 @@ def test_vips_are_spread_evenly_if_the_first_speaker_has_just_started() -> None:
     ],
 )
 def test_before_any_speaker_runs_a_vip_gets_the_best_node_there_is(world: World, nodes, chosen) -> None:
-    world.placement.set_nodes({each.name: each for each in nodes}, [])
+    world.placement.set_nodes({each.name: each for each in nodes}, [], (), world.now)
     assert {world.allocate(f"s{number}", f"10.20.30.{number}") for number in range(3)} == {chosen}
 
 
@@ -320,7 +322,7 @@ def test_a_node_counts_its_own_vips_from_their_planned_write_on(world: World) ->
     world.put(service("web", "10.20.30.2", "192.0.2.1"))  # another load balancer has added the second
     world.report_owner("web", "node-2")  # `put` has removed the annotation, so this node counts
     write = replace(world.writes[0], service="default/new", addresses=("10.20.30.3",))
-    world.placement.add_node_to_write(write, service("new", placed_on="node-3"))  # planned, not applied
+    world.placement.add_node_to_write(write, service("new", placed_on="node-3"), world.now)  # not applied
     assert +world.placement.vips.counts == {"node-2": 1, "node-3": 1}
 
 

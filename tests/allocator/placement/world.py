@@ -59,7 +59,7 @@ class World:
             )
             for found in nodes
         ]
-        self.placement.set_nodes({found.name: found for found in nodes}, states)
+        self.placement.set_nodes({found.name: found for found in nodes}, states, (), self.now)
 
     def allocate(self, name: str, *ips: str, annotated: str = "", local: bool = False) -> str:
         """Create a Service, write its addresses, and return its node."""
@@ -67,7 +67,7 @@ class World:
         write = StatusWrite(
             service=waiting.key, uid=waiting.uid, resource_version="1", addresses=ips, pool=POOL
         )
-        self.apply(self.placement.add_node_to_write(write, waiting), waiting)
+        self.apply(self.placement.add_node_to_write(write, waiting, self.now), waiting)
         return self.node_of(name)
 
     def apply(self, write: StatusWrite, before: Service) -> None:

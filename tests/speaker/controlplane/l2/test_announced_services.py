@@ -112,6 +112,15 @@ def test_assigned_has_the_reason_of_the_takeover() -> None:
     assert assigned == Assigned("default/web", ("10.20.30.1",), f"no answer from {OTHER}")
 
 
+def test_assigned_has_the_cause_and_the_last_owner() -> None:
+    node = Node()
+    node.report_vips(vip_status("10.20.30.1", OTHER), generation=7)
+    node.update(planned("10.20.30.1"), generation=7)
+    node.report_vips(msgspec.structs.replace(owned_here("10.20.30.1"), cause="unhealthy"), generation=7)
+    (assigned,) = node.update(planned("10.20.30.1"), generation=7)
+    assert (assigned.cause, assigned.former) == ("unhealthy", OTHER)
+
+
 def test_a_node_that_still_responds_during_a_handover_no_longer_announces() -> None:
     node = announcing("10.20.30.1", generation=7)
     node.report_vips(owned_elsewhere("10.20.30.1", answering=True), generation=7)

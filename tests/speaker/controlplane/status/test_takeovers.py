@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 
 from crier.election.candidates import ServiceOptions
-from crier.kube.model.states import TAKEOVER_REASON_ANNOTATION
+from crier.kube.model.states import TAKEOVER_CAUSE_ANNOTATION, TAKEOVER_REASON_ANNOTATION
 from speaker.controlplane.l2.announced_services import Assigned
 from speaker.controlplane.l2.plan import plan
-from speaker.controlplane.status.takeovers import describe_takeover
-from speaker.ipc.availability import ALL_BUT, STAND_IN_ENDED, Availability
+from speaker.controlplane.status.service_changes import report_change
+from speaker.controlplane.status.takeovers import describe_takeover, explain_takeover
+from speaker.ipc.availability import ALL_BUT, Availability
+from speaker.ipc.verdicts import FAILS_TESTS
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -24,42 +26,38 @@ from tests.speaker.controlplane.builders import (
 BOTH = Availability(frozenset("ab"))
 
 
+def explain(cause: str, former=None, pods="ab", availability=BOTH, members="ab") -> Assigned:
+    web = service("web", "10.20.30.1", placed_on="a", local=True)
+    slices, nodes = [slice_of("web", *map(endpoint, pods))], [former or node("a"), node("b")]
+    planned = plan(view([web], slices, nodes, configuration(ad_object())), "b", ServiceOptions())
+    change = Assigned(web.key, web.ingress_ips, "the eligible nodes changed", cause, "a")
+    return explain_takeover(change, "b", planned, availability, members)
+
+
 @pytest.mark.parametrize(
-    ("former", "pods", "availability", "why"),
+    ("cause", "facts", "why"),
     [
-        (node("a"), "b", Availability(frozenset("b")), "no answer from a"),
-        (node("a"), "b", BOTH, "Local"),
-        (node("a"), "ab", Availability(frozenset("ab"), {"a": {ALL_BUT}}), "a: none of its interfaces"),
-        (node("a"), "ab", Availability({"b"}, away={"a"}, hung={"a"}), "although its kernel replies"),
-        (cordoned("a"), "ab", BOTH, "a hands it over; that node was cordoned"),
+        ("owner_failed", {}, "no answer from a"),
+        ("no_candidate", {"pods": "b"}, "a: externalTrafficPolicy is Local"),
+        ("unhealthy", {"availability": Availability({"a"}, {"a": {ALL_BUT}})}, "a: none of its interfaces"),
+        ("unhealthy", {}, "a: it has failed a health check"),
+        ("handed_over", {"former": cordoned("a")}, "a hands it over; that node was cordoned"),
+        ("stand_in_ended", {"availability": Availability({"b"})}, "the stand-in has ended"),
+        ("failed_tests", {"pods": "b"}, f"a: {FAILS_TESTS}"),
+        ("", {"availability": Availability({"b"})}, "the eligible nodes changed"),
     ],
 )
-def test_a_takeover_names_what_happened_to_the_former_node(former, pods, availability, why) -> None:
-    web = service("web", "10.20.30.1", placed_on="a", local=True)
-    cluster = view(
-        [web], [slice_of("web", *map(endpoint, pods))], [former, node("b")], configuration(ad_object())
-    )
-    change, planned = (
-        Assigned(web.key, web.ingress_ips, "a hands it over"),
-        plan(cluster, "b", ServiceOptions()),
-    )
-    assert (
-        why
-        in describe_takeover(change, "b", planned, availability, 0, members="ab")[TAKEOVER_REASON_ANNOTATION]
-    )
-    assert not describe_takeover(change, "a", planned, availability, 0, members="ab")
+def test_a_takeover_has_the_cause_that_the_data_plane_has_reported(cause, facts, why) -> None:
+    change = explain(cause, **facts)
+    notes = describe_takeover(change, "b", "a", 0)
+    assert notes[TAKEOVER_CAUSE_ANNOTATION] == cause
+    assert notes[TAKEOVER_REASON_ANNOTATION].startswith(why)
+    assert not describe_takeover(change, "b", "b", 0)
+    event = report_change(change, service("web"), "b", bool)
+    assert why in event.message
+    assert event.facts.get("crier.dev/cause", "") == cause
 
 
-@pytest.mark.parametrize(
-    ("members", "why"), [("ab", STAND_IN_ENDED), ("b", "a: its speaker is not reachable")]
-)
-def test_neither_the_end_of_a_stand_in_nor_a_boot_is_described_as_silence(members, why) -> None:
-    web = service("web", "10.20.30.1", placed_on="a")
-    cluster = view(
-        [web], [slice_of("web", endpoint("b"))], [node("a"), node("b")], configuration(ad_object())
-    )
-    change = Assigned(web.key, web.ingress_ips, STAND_IN_ENDED)
-    found = describe_takeover(
-        change, "b", plan(cluster, "b", ServiceOptions()), Availability({"b"}), 0, members=members
-    )
-    assert found[TAKEOVER_REASON_ANNOTATION] == why
+def test_a_boot_is_no_failover() -> None:
+    change = explain("owner_failed", members="b")
+    assert (change.cause, change.why) == ("no_speaker", "a: its speaker is not reachable")
