@@ -11,7 +11,14 @@ from hypothesis import strategies as st
 
 from crier.election.ranking import Doubt, Reason
 from crier.kube import resources
-from crier.kube.model.node_doubts import DOUBTS_ANNOTATION, MAX_DOUBTS, format_doubts, parse_doubts
+from crier.kube.model.node_doubts import (
+    DOUBTS_ANNOTATION,
+    MAX_DOUBTS,
+    ReportedDoubt,
+    format_doubts,
+    parse_doubts,
+)
+from crier.kube.model.node_facts import facts_document
 from speaker.controlplane.node_facts.doubts import LIFETIME, list_doubts_to_report
 from speaker.ipc.availability import Availability
 from speaker.ipc.messages import Members, MemberStatus, NodeAddresses
@@ -75,3 +82,17 @@ async def test_the_lease_has_a_doubt_until_a_speaker_that_has_joined_sees_none(c
         assert await read() == reported
         await speaker.dataplane.send(Members((ours, theirs), joined=True))
         await until(read, lambda found: found == "")
+
+
+async def test_another_speakers_report_causes_no_new_plan(cluster: Cluster) -> None:
+    async def report(*doubts: ReportedDoubt) -> None:
+        lease = facts_document("iris2", "uid", {}, {}, (), doubts=doubts)
+        await cluster.api.apply(resources.LEASES, lease, namespace=SPACE, field_manager="test")
+        await cluster.rest()
+
+    async with running(cluster) as speaker:
+        await until(lambda: speaker.dataplane.desired_states)
+        await report()
+        views = speaker.program.watches._views  # each plan takes one view of the cluster
+        await report(ReportedDoubt("iris1", Reason.FLAPPING, NOW))
+        assert speaker.program.watches._views == views
