@@ -38,7 +38,7 @@ from crier.election.moves import (
     find_ready_nodes,
     keep_suitable_nodes,
 )
-from crier.election.ranking import TEST_RESULTS, ClusterFacts, Doubt, RankedNode
+from crier.election.ranking import ClusterFacts, Doubt
 from crier.election.sessions import has_sessions
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
@@ -97,16 +97,10 @@ def _find_target(
     """Return the node for a move that is due; "" if the move must wait."""
     peers, doubts = cluster.find_persistent_peers(owner), cluster.list_vip_doubts(group.addresses)
     facts = ClusterFacts(cluster.node_doubts, vip_counts=counts, persistent_nodes=peers)
-    allowed = {each.name for each in move.rank(facts, doubts) if may_move(move, each, doubts)}
+    allowed = {each.name for each in move.rank(facts, doubts) if move.may_go_to(each, doubts)}
     # A target whose test has failed only comes last, because `crier rebalance` tests it again.
     ranked = move.rank(facts, (*doubts, *cluster.list_failed_targets(group.services, owner)))
     return next((each.name for each in ranked if each.name in allowed), "")
-
-
-def may_move(move: Move, target: RankedNode, doubts: Iterable[Doubt]) -> bool:
-    """Return whether the speakers would make a move.  Only an urgent one goes on in spite of a doubt."""
-    is_doubtful = target.severity > 0 or any(each.reason in TEST_RESULTS for each in doubts)
-    return target.name in move.targets and (move.reason.is_urgent or not is_doubtful)
 
 
 def _find_spreading_moves(

@@ -26,7 +26,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from crier.election.candidates import ServiceOptions, find_nodes_allowed_by_endpoints
-from crier.election.ranking import ClusterFacts, Doubt, RankedNode, Reason, VipFacts, rank_nodes
+from crier.election.ranking import TEST_RESULTS, ClusterFacts, Doubt, RankedNode, Reason, VipFacts, rank_nodes
 from crier.election.sessions import has_affinity, has_sessions
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
@@ -45,14 +45,6 @@ class MoveReason(Enum):
     def is_urgent(self) -> bool:
         """True if new connections would be lost on the present node, so that no delay applies."""
         return self is not MoveReason.PODS
-
-    def describe_past(self, before: str, after: str) -> str:
-        """Return the reason for the history of moves, given the two nodes."""
-        return {
-            MoveReason.CORDON: f"{before} was cordoned or shut down",
-            MoveReason.TERMINATING_POD: f"the pods on {before} were terminating",
-            MoveReason.PODS: f"all ready pods were on {after}",
-        }.get(self, self.value)
 
 
 def count_ready_pods(slices: Iterable[EndpointSlice]) -> Counter[str]:
@@ -155,6 +147,11 @@ class Move(NamedTuple):
             tested_nodes=tested_nodes,
         )
         return list(rank_nodes(vip, cluster))
+
+    def may_go_to(self, target: RankedNode, doubts: Iterable[Doubt]) -> bool:
+        """Return whether the move may be tested and made.  Only an urgent one goes on in spite of a doubt."""
+        is_doubtful = target.severity > 0 or any(each.reason in TEST_RESULTS for each in doubts)
+        return target.name in self.targets and (self.reason.is_urgent or not is_doubtful)
 
 
 def find_preferred_nodes(

@@ -19,7 +19,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from crier.diagnosis.spread import may_move
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration, find_announcing_nodes, group_by_service
 from crier.election.moves import (
@@ -160,7 +159,7 @@ class Election:
         facts, doubts = self._list_move_facts(group, owner, vip_counts)
         failed = self.cluster.list_failed_targets((each.service for each in group), owner)
         for each in move.rank(facts, doubts):
-            if may_move(move, each, doubts) and all(doubt.name != each.name for doubt in failed):
+            if move.may_go_to(each, doubts) and all(doubt.name != each.name for doubt in failed):
                 return DueMove(move, each)
         # A move off a cordoned node may go anywhere.  The other moves go to the nodes with ready pods.
         wanted = self.view.nodes.keys() if move.reason is MoveReason.CORDON else move.ready_nodes
@@ -182,7 +181,14 @@ class Election:
             facts, doubts = self._list_move_facts(group, drained, vip_counts)
             failed = self.cluster.list_failed_targets((each.service for each in group), drained)
             if ranked := move.rank(facts, (*doubts, *failed)):
-                return ranked
+                # A move ranks only within the best tier, so it does not know that a preference has decided.
+                preferred = frozenset(decision.candidates[: sum(decision.tiers[:-1])])
+                return [
+                    RankedNode(each.name, Reason.PREFERRED)
+                    if each.name in preferred and not each.severity
+                    else each
+                    for each in ranked
+                ]
         # The speakers would obey no annotation, and choose as in a failover.
         choice = self.choose_owner(decision)
         return [RankedNode(choice.node, choice.reason, choice.until)] if choice else []

@@ -23,8 +23,6 @@ ALL_BUT: Final = (1 << 32) - 1
 """In a node's list of failed network IDs, this number inverts the list: all networks have failed but the
 listed ones.  So the list stays short if an interface with many VLANs fails.
 """
-STAND_IN_ENDED: Final = "the stand-in has ended"
-"""Begins the reason for a takeover from an away node whose kernel may still reply."""
 
 
 class Serving(Enum):

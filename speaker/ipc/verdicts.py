@@ -14,7 +14,7 @@ import msgspec
 MAX_LIFETIME: Final = 600
 """Seconds after which any verdict has expired."""
 FAILS_TESTS: Final = "test SYNs failed through it, but not through another node"
-"""Ends the reason for a move after the outcome `FAILS`."""
+"""The text for the outcome `FAILS`."""
 
 _Text = Annotated[str, msgspec.Meta(max_length=253)]
 

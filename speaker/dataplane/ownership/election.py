@@ -49,7 +49,7 @@ from speaker.dataplane.ownership.state import Responding, VipState
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.view import PeerView
-from speaker.ipc.availability import STAND_IN_ENDED, Serving
+from speaker.ipc.availability import Serving
 from speaker.ipc.connectivity import Connectivity, Side, find_majority
 from speaker.ipc.messages import Vip
 from speaker.ipc.verdicts import Outcome
@@ -98,9 +98,9 @@ class MembershipChange(Struct, frozen=True):
         for text, names in (
             ("no answer from {}", self.lost),
             ("the speaker of {} is reachable", self.returned),
-            (STAND_IN_ENDED + ": {} is cordoned, not ready or being deleted", self.leaving),
+            ("the stand-in has ended: {} is cordoned, not ready or being deleted", self.leaving),
             ("no answer from the kernel of {}", self.kernel_silent),
-            (STAND_IN_ENDED + " before the speaker of {} was back", self.no_longer_away),
+            ("the stand-in has ended before the speaker of {} was back", self.no_longer_away),
             ("{}: " + Serving.HUNG.value, self.hung),
             ("no answer from {}", self.hiccup_over),
             ("{} lost or gained an interface", self.interfaces_changed),

@@ -34,7 +34,7 @@ from crier.election.moves import (
     list_avoided,
     loses_vips_with_speaker,
 )
-from crier.election.ranking import TEST_RESULTS, ClusterFacts, Doubt, RankedNode, Reason
+from crier.election.ranking import ClusterFacts, Doubt, Reason
 from crier.election.shared_addresses import SharedAddresses
 from crier.inspect.move_tests import MAX_TESTED_NODES, Verdict
 from crier.kube.model.node import Node
@@ -139,12 +139,6 @@ def can_take_back(
     # Ignore `not_on`, the mark of a running `crier drain`.  The command removes it after an undo.
     tiers = plan.find_candidates(replace(planned.vips[0], not_on=())).tiers
     return bool(tiers) and node in tiers[0] and can_take_over(plan, planned, node, availability)
-
-
-def _may_move(move: Move, target: RankedNode, doubts: Iterable[Doubt]) -> bool:
-    """Return whether a move may be tested and made.  Only an urgent one goes on in spite of a doubt."""
-    is_doubtful = target.severity > 0 or any(each.reason in TEST_RESULTS for each in doubts)
-    return target.name in move.targets and (move.reason.is_urgent or not is_doubtful)
 
 
 class SafeHandovers:
@@ -276,7 +270,7 @@ class SafeHandovers:
             options = [
                 Handover(group.services, group.addresses, each.name)
                 for each in ranked
-                if _may_move(group.move, each, doubts)
+                if group.move.may_go_to(each, doubts)
             ]
             # The controller never moves a Service whose node a user has chosen, so that needs no test.
             if not group.is_pinned:
