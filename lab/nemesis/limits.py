@@ -146,8 +146,12 @@ def _returns_to_former_node(flow: Flow, request: Frame, harm: Harm, history: His
         return False
     is_moved = harm.kind is HarmKind.MOVED
     server = flow.list_replies(harm.at)[-1].sender if is_moved else flow.list_handlers(request)[-1]
-    # The client may have missed the first replies after the return.
-    moments = (request.at, *(each.before for each in flow.pod_changes if is_moved and each.at == harm.at))
+    # The client may have missed the first replies after the return, or ignored a paused node's late ones.  So
+    # the last reply that it has accepted before also shows where the flow was.
+    moments = [request.at]
+    for change in (each for each in flow.pod_changes if is_moved and each.at == harm.at):
+        replies = [each.at for each in flow.list_replies(harm.at) if each.at > change.before]
+        moments += [change.before, *replies[:1]]
     return any(_is_former_node(flow, server, at, history, health) for at in moments)
 
 

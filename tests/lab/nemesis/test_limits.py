@@ -86,6 +86,18 @@ def test_a_udp_flow_may_return_only_to_a_node_that_it_has_left(node, found):
     assert story.judge() == [found]
 
 
+@pytest.mark.parametrize(("node", "found"), [(A, "former-node"), (C, HarmKind.MOVED)])
+def test_a_udp_flow_may_return_after_one_datagram_and_a_late_reply_of_its_paused_node(node, found):
+    story = Story("UDP", bgp=True)
+    story.exchange(9.9, A)
+    story.fail(A, 10, 10.4, Kind.PAUSE)
+    story.send(10.05, A)
+    story.exchange(10.2, B)  # the router has switched, and B does not ask the silent A
+    story.answer(10.4, A, "")  # for the datagram of 10.05; the client has a newer reply, and ignores it
+    story.exchange(10.45, node, owner=B)
+    assert story.judge() == [found]
+
+
 @pytest.mark.parametrize(("fails", "found"), [(True, "former-node"), (False, HarmKind.LOST)])
 def test_a_former_node_may_have_chosen_the_pod_of_a_failed_node(fails, found):
     """With the policy Cluster (`any_pod`), B may have chosen C's pod at 11 s, and remembers that at 20 s."""
