@@ -147,16 +147,20 @@ class Health:
     def is_undisturbed(self, node: str, begin: float, end: float) -> bool:
         return not any(span.overlaps(begin, end) for span in self._list_disturbances(node))
 
-    def measure_fault(self, nodes: Iterable[str], begin: float, end: float) -> float:
-        """Return the seconds of the longest fault of these nodes in this period, until `end`.
+    def measure_fault(self, node: str, observer: str, begin: float, end: float) -> float:
+        """Return the seconds of the longest fault of a node or its observer in this period, until `end`.
 
         Faults in quick succession share a hiccup time, so each inherits the last one, less half of the gap.
+        If the node has used that time up, the gap begins only when its speaker works.
         """
         longest = seconds = 0.0
         ended_at = -float("inf")
-        for span in _merge(span for node in nodes for span in self._unhealthy_spans[node]):
-            inherited = max(0.0, min(seconds, MAX_INHERITED) - (span.begin - ended_at) / 2)
+        restarts = self.list_restarts(node, Kind.POWER, Kind.UPGRADE, Kind.CRASH)
+        for span in _merge([*self._unhealthy_spans[node], *self._unhealthy_spans[observer]]):
+            inherited = max(0.0, min(seconds, MAX_INHERITED) - max(0.0, span.begin - ended_at) / 2)
             seconds, ended_at = inherited + min(span.end, end) - span.begin, span.end
+            if seconds >= MAX_INHERITED and not self.is_healthy(node, *span):
+                ended_at = max([ended_at, *(each.end for each in restarts if each.overlaps(*span))])
             if span.overlaps(begin, end):
                 longest = max(longest, seconds)
         return longest

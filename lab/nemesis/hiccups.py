@@ -65,5 +65,5 @@ def find_hasty_reports(history: History, health: Health) -> Iterator[Harm]:
     for at, reporter, node in history.down_reports:
         starts = [start for start in history.speaker_starts if start.node == reporter and start.at <= at]
         is_old = bool(starts) and starts[-1].is_old
-        if not is_old and health.measure_fault((reporter, node), at - REPORT_DELAY, at) <= HICCUP_TIME:
+        if not is_old and health.measure_fault(node, reporter, at - REPORT_DELAY, at) <= HICCUP_TIME:
             yield Harm(at, HarmKind.HASTY_REPORT, f"{reporter} has reported {node}")

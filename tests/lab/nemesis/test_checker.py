@@ -199,6 +199,21 @@ def test_a_node_is_reported_as_down_only_after_the_hiccup_time(silent, at, found
 
 
 @pytest.mark.parametrize(
+    ("off_for", "speaker_works_at", "is_hasty"),
+    [(3.7, 22, False), (3.7, 15, True), (1, 22, True)],  # after 1 s, the node has not counted as failed
+)
+def test_a_failed_node_earns_its_hiccup_time_back_only_once_its_speaker_works(
+    off_for, speaker_works_at, is_hasty
+):
+    story = Story("TCP")
+    story.fail(A, 10, 10 + off_for, Kind.POWER)
+    story.restart(Kind.POWER, A, 10, speaker_works_at)
+    story.fail(A, 22.9, 25, Kind.POWER)
+    story.history.down_reports.append(DownReport(23.4, reporter=B, node=A))
+    assert story.judge() == [HarmKind.HASTY_REPORT] * is_hasty
+
+
+@pytest.mark.parametrize(
     ("kind", "node", "at", "is_needless"),
     [
         (Kind.NO_FORWARDING, A, 15, False),
