@@ -6,7 +6,7 @@ nothing if the clients send nothing, or if a VIP stays on a dead node.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import pairwise, product
 from typing import Final
@@ -42,12 +42,7 @@ def find_missing_traffic(history: History) -> Iterator[Harm]:
 
 def find_late_failovers(history: History, health: Health) -> Iterator[Harm]:
     """Yield a harm whenever a VIP's packets have gone to a dead node for too long, or to no node."""
-    vips = {start.port: start.vip for start in history.flow_starts}
-    requests: dict[str, list[Frame]] = defaultdict(list)
-    for frame in sorted(history.frames):
-        if frame.is_request and frame.port in vips:
-            requests[vips[frame.port]].append(frame)
-    for vip, frames in requests.items():
+    for vip, frames in history.group_requests().items():
         for begin, end, where in _list_unserved_periods(frames, history, health):
             if health.measure_successor_time(begin, end) > FAILOVER_DEADLINE:
                 yield Harm(end, HarmKind.LATE_FAILOVER, f"{vip} was on {where} for {end - begin:.1f} s")

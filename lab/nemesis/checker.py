@@ -19,6 +19,7 @@ from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from typing import Final
 
+from lab.nemesis.choices import find_doubtful_moves
 from lab.nemesis.events import Kind
 from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, Flow, gather_flows
 from lab.nemesis.harm import Harm, HarmKind
@@ -76,6 +77,7 @@ class _Checker:
         yield from find_strayed_flows(flows.values(), history, self._health)
         yield from find_hasty_reports(history, self._health)
         yield from self._judge_forced_moves()
+        yield from find_doubtful_moves(history, self._health)
         for state in history.vip_states:
             if not is_settled(state, self._network):
                 owners = ", ".join(state.owners) or "no node"

@@ -27,6 +27,7 @@ class HarmKind(StrEnum):
     STRAYED = "a UDP flow has not returned to its node after a hiccup"
     HASTY_REPORT = "a node was reported as down during a hiccup"
     NEEDLESS_MOVE = "test SYNs have moved a VIP off a healthy node"
+    DOUBTFUL_MOVE = "a VIP has moved to a doubtful node, although a better one worked"
     WRONG_SOURCE = "a pod has sent from another address than that of its Service"
     UNSETTLED = "at rest, a VIP has not one owner that serves it"
     LATE_FAILOVER = "a VIP has not failed over in time, although another node could take it"

@@ -147,6 +147,30 @@ class Health:
     def is_undisturbed(self, node: str, begin: float, end: float) -> bool:
         return not any(span.overlaps(begin, end) for span in self._list_disturbances(node))
 
+    def is_informed(self, node: str, begin: float, end: float) -> bool:
+        """Return whether a node's speaker ran, and got the news of gossip and the API, for the whole time."""
+        kinds = (Kind.UNPLUG, Kind.CUT, Kind.LOSSY)
+        # Without a second LAN, these also interrupt the watches, and TCP's backoff can double that.
+        factor = 1 if self._history.network.fabric else 2
+        outages = (Span(at, at + factor * (until - at)) for at, until in self.list_event_spans(node, *kinds))
+        restarts = self.list_restarts(node, Kind.POWER, Kind.UPGRADE, Kind.CRASH)
+        spans = (*outages, *self._silences[node], *self._list_stale_views(node), *restarts)
+        return not any(span.overlaps(begin, end) for span in spans)
+
+    def has_old_speaker(self, begin: float, end: float) -> bool:
+        """Return whether any node ran the last release at some time in this period."""
+        starts = sorted(each for each in self._history.speaker_starts if each.at <= end)
+        at_begin = {each.node: each.is_old for each in starts if each.at <= begin}
+        return any(at_begin.values()) or any(each.is_old for each in starts if each.at > begin)
+
+    def may_flap(self, node: str, at: float) -> bool:
+        """Return whether speakers can have counted two failures of a node.  They miss some short ones."""
+        kinds = (Kind.PAUSE, Kind.UNPLUG, Kind.CUT, Kind.POWER, Kind.CRASH)
+        events = [span for span in self.list_event_spans(node, *kinds) if span.begin <= at]
+        silences = self.list_silences(node, self._history.begin, at)
+        stalls = [silence for silence in silences if not any(span.overlaps(*silence) for span in events)]
+        return len(events) + len(stalls) > 1 or self.has_event(node, Kind.LOSSY, self._history.begin, at)
+
     def measure_fault(self, node: str, observer: str, begin: float, end: float) -> float:
         """Return the seconds of the longest fault of a node or its observer in this period, until `end`.
 

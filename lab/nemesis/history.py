@@ -200,6 +200,15 @@ class ForcedMove(NamedTuple):
     node: str
 
 
+class SynResult(NamedTuple):
+    """A speaker's finding that test SYNs to a VIP fail through a node, or pass again."""
+
+    at: float
+    vip: str
+    node: str
+    has_passed: bool
+
+
 class CpuLoad(NamedTuple):
     """The share of the machine's processor time (`busy`) that was used in a round of this many `events`."""
 
@@ -235,4 +244,14 @@ class History:
     down_reports: list[DownReport] = field(default_factory=list)
     session_changes: list[SessionChange] = field(default_factory=list)
     forced_moves: list[ForcedMove] = field(default_factory=list)
+    syn_results: list[SynResult] = field(default_factory=list)
     loads: list[CpuLoad] = field(default_factory=list)
+
+    def group_requests(self) -> dict[str, list[Frame]]:
+        """Return for each VIP the client's packets to its owners, in their order."""
+        vips = {start.port: start.vip for start in self.flow_starts}
+        requests: dict[str, list[Frame]] = {}
+        for frame in sorted(self.frames):
+            if frame.is_request and frame.port in vips:
+                requests.setdefault(vips[frame.port], []).append(frame)
+        return requests

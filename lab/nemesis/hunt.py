@@ -41,6 +41,7 @@ from lab.nemesis.history import (
     LostDatagram,
     PodChange,
     SessionChange,
+    SynResult,
     UnexpectedExit,
     VipState,
     WrongSource,
@@ -113,6 +114,10 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
         history.down_reports += _read_down_reports(log, node)
         for event, is_up in (("bgp_session_up", True), ("bgp_session_down", False)):
             history.session_changes += (SessionChange(at, node, is_up) for at, _ in _read_log(log, event))
+        for event, has_passed in (("node_fails_tests", False), ("node_passes_tests", True)):
+            history.syn_results += (
+                SynResult(at, each["vip"], each["node"], has_passed) for at, each in _read_log(log, event)
+            )
         failures = _read_log(log, "node_fails_tests")
         history.forced_moves += (
             ForcedMove(at, each["vip"], each["node"]) for at, each in failures if each["to"]
