@@ -94,7 +94,7 @@ def stop_cordoned_speaker(facts):
 
 
 def fail_tests(facts):
-    """The tester that is not the best alternative leads the trial."""
+    """Find the best alternative.  The other one of the two testers leads the trial."""
     speaker = Speaker("b", facts)
     cases = Cases(speaker.plan, speaker.nodes, speaker.dataplane)
     case = cases.find(OWNER, VIP, MoveLimits())
@@ -102,7 +102,7 @@ def fail_tests(facts):
 
 
 def miss_exclusion(facts):
-    """The owner has lost the API server, so its successor orders it to give the VIP up."""
+    """Find the node that orders an owner without the API server to give the VIP up."""
     successors = []
     for name in OTHERS:
         speaker = Speaker(name, facts, builders.node(OWNER, excluded=True))

@@ -16,7 +16,14 @@ from dataclasses import replace
 import pytest
 
 from crier.election.candidates import ServiceOptions
-from crier.election.moves import GroupMember, MoveReason, find_move, should_routers_avoid_node
+from crier.election.moves import (
+    GroupMember,
+    MoveReason,
+    find_move,
+    find_preferred_nodes,
+    loses_vips_with_speaker,
+    should_routers_avoid_node,
+)
 from crier.election.ranking import ClusterFacts
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
 from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided, parse_avoided
@@ -167,3 +174,51 @@ def test_the_list_of_avoided_nodes_is_bounded_and_survives_a_user_s_edit() -> No
     # An entry is NODE=TIME/FAILURES.  Only c's is complete, and its count is capped.
     edited = "a,b=soon/1,c=1970-01-01T00:10:00Z/1000,d=1970-01-01T00:10:00Z"
     assert parse_avoided(edited) == (AvoidedNode("c", until=600.0, failures=99),)
+
+
+def with_affinity(member: GroupMember, **fields) -> GroupMember:
+    return member._replace(service=replace(member.service, session_affinity="ClientIP", **fields))
+
+
+@pytest.mark.parametrize(
+    ("member", "is_forced", "is_held"),
+    [
+        (with_affinity(pods_on("bc")), False, True),
+        (with_affinity(pods_on("bb")), False, True),
+        (with_affinity(pods_on("b")), False, False),
+        (with_affinity(pods_on("bb"), ip_families=("IPv4", "IPv6")), False, False),  # one pod
+        (with_affinity(pods_on("bc"), ip_families=("IPv4", "IPv6")), False, True),
+        (with_affinity(pods_on("bc")), True, False),
+        (with_affinity(pods_on("bc"))._replace(is_evicted=True), False, False),
+        (with_affinity(pods_on("abc", local=True)), False, True),
+        (with_affinity(pods_on("bc", terminating="a", local=True)), False, False),
+    ],
+)
+def test_affinity_holds_a_vip_while_its_clients_can_keep_their_pods(member, is_forced, is_held) -> None:
+    nodes = {"a": cordoned("a"), "b": node("b"), "c": node("c")}
+    proposal = find_move("a", [member], nodes, 0.0, is_forced=is_forced)
+    assert (proposal.is_held_by_affinity, bool(proposal.targets)) == (is_held, not is_held)
+
+
+@pytest.mark.parametrize(
+    ("optional_moves", "has_only_pod", "loses"),
+    [(True, False, True), (False, False, False), (True, True, False)],
+)
+def test_a_cordoned_node_keeps_its_vips_in_an_upgrade_unless_drained(
+    optional_moves, has_only_pod, loses
+) -> None:
+    assert (
+        loses_vips_with_speaker(cordoned("a"), optional_moves=optional_moves, has_only_pod=has_only_pod)
+        == loses
+    )
+
+
+def test_a_service_without_candidates_does_not_restrict_a_move() -> None:
+    assert find_preferred_nodes([], ClusterFacts()) is None
+
+
+def test_routers_avoid_a_cordoned_node_that_has_no_pod_to_prefer() -> None:
+    near = replace(service(), prefers_same_node=True)
+    pods = [slice_of("web", *map(endpoint, "bbc"))]
+    assert should_routers_avoid_node("a", near, pods, frozenset("ab"), ServiceOptions())
+    assert not should_routers_avoid_node("b", near, pods, frozenset("ab"), ServiceOptions())

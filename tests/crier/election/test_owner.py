@@ -16,7 +16,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from crier.election.candidate_list import Candidates
+from crier.election.move_causes import MoveCause
 from crier.election.node_order import insert_by_metallb_hash, sort_by_metallb_hash, sort_candidates
+from crier.election.owner import find_owner
+from crier.election.ranking import VipFacts
 from speaker.ipc.availability import Availability
 from tests.crier.election.owners import name_owner
 
@@ -73,3 +76,22 @@ def test_the_lazy_list_of_candidates_equals_the_sorted_one() -> None:
 def test_new_nodes_get_their_place_in_the_order(names: set[str], new: set[str]) -> None:
     order = sort_by_metallb_hash(ADDRESS, names - new)
     assert insert_by_metallb_hash(order, ADDRESS, new) == sort_by_metallb_hash(ADDRESS, names | new)
+
+
+@pytest.mark.parametrize(("hung", "owner"), [("", "a"), ("a", "b"), ("abc", "a")])
+def test_metallbs_election_takes_a_hung_node_only_if_all_hang(hung, owner):
+    nodes = Availability(reachable={*"abc"} - {*hung}, away=set(hung), hung=set(hung))
+    assert name_owner(nodes, tuple("abc")) == owner
+
+
+@pytest.mark.parametrize(("candidates", "away"), [("bc", ""), ("abc", "a")])
+def test_a_placement_on_a_node_that_cannot_take_the_vip_is_not_obeyed(candidates, away):
+    nodes = Availability(reachable={*"abc"} - {*away}, away=set(away))
+    vip = VipFacts(tuple(candidates), (len(candidates),), placed_on="a")
+    assert find_owner(nodes, vip, 0, "c", obeys_placement=True).node == "c"
+
+
+def test_an_owner_that_loses_its_interface_is_not_reported_as_dead():
+    nodes = Availability(reachable={*"abc"}, unable={"a": {7}})
+    choice = find_owner(nodes, VipFacts(tuple("abc"), (3,)), 7, "a")
+    assert (choice.node, choice.cause) == ("b", MoveCause.UNHEALTHY)
