@@ -49,7 +49,7 @@ class FailingNodes:
 
     def __init__(self) -> None:
         self._by_address: dict[str, list[str]] = {}
-        self._counts = Counter[str]()
+        self._counts: Counter[str] = Counter()
 
     @property
     def names(self) -> AbstractSet[str]:

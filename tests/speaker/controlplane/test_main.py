@@ -496,6 +496,8 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
             "kube_proxy_failed": False,
             "cut_off": [],
             "missing": [],
+            "doubt": "",
+            "doubt_until": 0.0,
         }
         (vip,) = document["vips"]
         assert vip["address"] == "10.20.30.2"

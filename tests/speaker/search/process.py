@@ -260,7 +260,7 @@ def _freeze(value: Any) -> Hashable:
     kind = type(value)
     if kind in PLAIN or isinstance(value, Enum):
         return value
-    if kind is dict:
+    if isinstance(value, dict):
         return frozenset((key, _freeze(each)) for key, each in value.items()) if value else None
     if isinstance(value, tuple | list | deque):
         return tuple(map(_freeze, value))
