@@ -90,22 +90,26 @@ class NodeChooser:
         self._usable = {name for name in working if not nodes[name].leaving}
         # A Lease outlasts its speaker, and the ConfigurationState outlasts a node that has lost power.
         leases = (each for each in facts if each.node in ready and each.node in with_speaker)
-        reports = [report for each in leases for report in each.doubts if now < report.expires_at]
-        self.doubts_expire_at = min((each.expires_at for each in reports), default=inf)
-        doubts: dict[int | None, set[Doubt]] = {
-            None: {
-                Doubt(name, Reason.CORDONED if name in working else Reason.UNHEALTHY)
-                for name in nodes.keys() - self._usable
-            }
+        unusable = {
+            Doubt(name, Reason.CORDONED if name in working else Reason.UNHEALTHY)
+            for name in nodes.keys() - self._usable
         }
-        for report in reports:
-            doubts.setdefault(report.network_id, set()).add(Doubt(report.node, report.reason))
-        before, self._doubts = self._doubts, {network: find_worst(each) for network, each in doubts.items()}
+        has_new_doubts = self._set_doubts(unusable, leases, now)
         if (nodes, subnets) == (self.nodes, self._subnets):
-            return self._doubts != before
+            return has_new_doubts
         self.nodes, self._subnets = dict(nodes), subnets
         self._selections.clear()
         return True
+
+    def _set_doubts(self, seen: set[Doubt], leases: Iterable[NodeFacts], now: float) -> bool:
+        """Combine the doubts that the Nodes show with the speakers' reports.  Return whether they changed."""
+        reports = [report for each in leases for report in each.doubts if now < report.expires_at]
+        self.doubts_expire_at = min((each.expires_at for each in reports), default=inf)
+        doubts: dict[int | None, set[Doubt]] = {None: seen}
+        for report in reports:
+            doubts.setdefault(report.network_id, set()).add(Doubt(report.node, report.reason))
+        before, self._doubts = self._doubts, {network: find_worst(each) for network, each in doubts.items()}
+        return self._doubts != before
 
     def choose(
         self,
