@@ -363,7 +363,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         _add_election(facts, context, vip, election.choose_owner(vip))
         if vip.is_responding or (facts.may_start and not facts.responder_runs):
             _add_partition(facts, context, vip, now)
-    if facts.may_start and _may_still_get_record(context, vip, now):
+    if facts.may_start:
         facts.awaits_records_until = context.awaits_records_until
     return facts
 
@@ -386,12 +386,6 @@ def _find_end_of_block(context: Context, vip: VipState, record: Record) -> float
     if not context.has_joined and not election.peers.can_get_packets(record.node, vip.entry.network_id):
         return NEVER
     return election.takeover_blocked_until(vip.entry)
-
-
-def _may_still_get_record(context: Context, vip: VipState, now: float) -> bool:
-    """Return whether this speaker has just started, and another candidate runs that could send a record."""
-    election, has_just_started = context.election, now < context.awaits_records_until
-    return has_just_started and any(election.list_able_to_respond(vip.entry, without=election.me))
 
 
 def _add_election(facts: Facts, context: Context, vip: VipState, choice: Choice | None) -> None:

@@ -336,8 +336,8 @@ class OwnerElection:
         placement has changed since the takeover, or this node's takeover is only provisional.
         """
         vip, verdict = state.entry, state.verdict_on_owner
-        must_leave = verdicts.find_cause(state) if verdict else None
-        if must_leave and (successor := verdicts.find_successor(state)) and self.can_respond(successor, vip):
+        must_leave = verdicts.find_cause(state)
+        if (successor := verdicts.find_successor(state)) and self.can_respond(successor, vip):
             return Choice(successor, Reason.PASSED_TEST, cause=must_leave)
         peers = self.peers
         if verdict and verdict.outcome is Outcome.SERVES and verdict.node in peers.crashed:

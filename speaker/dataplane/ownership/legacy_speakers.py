@@ -46,7 +46,7 @@ def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float
     if now < facts.awaits_records_until:
         others = election.list_able_to_respond(vip.entry, without=facts.me)
         if all(is_legacy(election, name) for name in others):
-            facts.awaits_records_until = LONG_AGO  # no record will come
+            facts.awaits_records_until = LONG_AGO  # no record will come, also if no other candidate runs
     return facts
 
 
@@ -58,7 +58,7 @@ def adapt_decision(
     wants_to_respond = decision.result in (Result.RESPOND, Result.STAND_IN, Result.AWAIT_RECORD)
     # CHANGE: of members, candidates or the record, or a timeout.  Every other trigger, such as a handover or
     # the end of ARP probes, already shows that the VIP is free.
-    if vip.is_responding or not wants_to_respond or cause.trigger is not Trigger.CHANGE:
+    if not wants_to_respond or cause.trigger is not Trigger.CHANGE:
         return decision
     if vip.record is None:
         # Without a record, ask the legacy speakers first, and wait for their replies.
