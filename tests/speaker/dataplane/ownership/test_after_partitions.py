@@ -77,3 +77,25 @@ def test_a_late_candidate_in_a_large_cluster_corrects_only_records_that_concern_
     node.set_candidates(("a", *MANY, "b"))
     effects = node.ownership.handle_records([(VIP, Record(0, old, old))], node.now, "d")
     assert record_receivers(effects) == (["d"] if replies else [])
+
+
+def test_the_first_record_of_a_takeover_says_that_the_speaker_is_alone():
+    node = settled_speaker("b")
+    node.set_reachable("b")
+    assert node.record == Record(2, "b", "b", was_alone=True)
+
+
+def test_an_owner_that_is_cut_off_from_a_large_cluster_keeps_its_vip():
+    node = in_large_cluster("a", running=(*"abcd", *MANY))
+    assert actions(node.set_candidates("abcd")) == [STARTS]
+    assert actions(show(node, "a")) == []
+
+
+def test_a_provisional_takeover_means_nothing_once_a_third_node_has_the_vip():
+    node = settled_speaker("b")
+    node.set_reachable("bc")
+    node.ownership.handle_frame_count(1, node.now)
+    node.receive_record("c", "c", sender="c")
+    node.set_reachable("abcd")
+    node.set_candidates("acbd")
+    assert node.vip.choice.node == "c"

@@ -51,3 +51,7 @@ def test_an_owner_does_not_wait_for_its_link_if_the_vip_must_leave_anyway(reason
     if reason == "its speaker stops":
         effects = node.ownership.leave(node.now)
     assert actions(effects) == [STOPS]
+
+
+def test_an_owner_is_not_awaited_if_another_node_has_a_ready_pod():
+    assert actions(show(settled_speaker("b"), "bcd", in_hiccup={"a"})) == [STARTS]

@@ -107,3 +107,12 @@ def test_a_split_brain_during_a_handover_does_not_revive_an_old_placement():
     node.wait(5)  # c never accepts, and the verdict expires
     assert actions(node.wait(5)) == []
     assert node.vip.owner == "b"
+
+
+def test_the_end_of_a_stand_in_does_not_explain_a_failure_after_the_nodes_return():
+    node = settled_speaker("c")
+    show(node, "bcd", away="a")
+    show(node, "bcd")
+    show(node, "abcd")  # before b or c has taken the VIP
+    show(node, "cd")
+    assert node.vip.phase.cause == MoveCause.OWNER_FAILED
