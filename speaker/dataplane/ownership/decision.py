@@ -43,6 +43,7 @@ from speaker.dataplane.ownership.state import (
     Responding,
     Trigger,
     VipState,
+    Waiting,
 )
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.ipc.connectivity import Side
@@ -415,7 +416,7 @@ def _add_turn(facts: Facts, election: OwnerElection, vip: VipState) -> None:
     elif facts.elected_speaker is None and facts.desired_node_is_on_lan:
         is_ready = facts.has_joined and facts.can_send and not facts.is_stopping
         is_recorded = facts.desired_node == facts.record.node
-        facts.may_stand_in = is_ready and is_recorded and isinstance(vip.phase, Idle)
+        facts.may_stand_in = is_ready and is_recorded and isinstance(vip.phase, Idle | Waiting)
         facts.turn = election.count_speakers_after(facts.record.node)
 
 

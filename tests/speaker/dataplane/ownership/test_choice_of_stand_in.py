@@ -85,3 +85,14 @@ def test_a_restarted_stand_in_that_reaches_few_peers_leaves_the_vip_on_its_node(
     node = in_large_cluster("b", running="b", away="a")
     node.receive_record("a", "b")
     assert actions(node.set_candidates(("a", *MANY, "b"))) == [STANDS_IN]
+
+
+def test_a_starting_speaker_stands_in_if_it_ceases_to_be_a_candidate_while_it_waits_for_records():
+    node = Node("b", joined=False)
+    node.set_reachable("bcd", away="a")
+    node.receive_record("a", "a")
+    node.set_candidates("abc")
+    node.ownership.handle_first_contact(node.now)
+    node.set_candidates("a")
+    node.wait(60)
+    assert node.ownership.vip_state(VIP).stand_in_for == "a"
