@@ -446,7 +446,7 @@ class AwayNodes:
             if node.state in (_State.LOST, _State.AWAY) or name in self._hiccups:
                 self._time_silence(node, pinger, now)
                 self._judge(node, pinger, now)
-            if node.state in (_State.AWAY, _State.FAILED, _State.UNKNOWN) and name in self._pingers:
+            if node.state in (_State.AWAY, _State.FAILED, _State.UNKNOWN):
                 self._check_whether_down(node, pinger, now)
         self._down_until = {name: until for name, until in self._down_until.items() if now < until}
         self._judge_vanished_speakers(now)
