@@ -83,3 +83,12 @@ def test_with_the_shortest_time_the_first_pings_end_while_the_watchers_vote() ->
     timing = Timing.derive(0.01, 0.08)
     queries = FIRST_PINGS * speaker(0.01).derive_ping_times().first_interval
     assert timing.host.silent_after + queries < timing.silent_host.timeout + VOTING_TIME / 4
+
+
+@pytest.mark.parametrize(
+    ("setting", "persistent", "in_use", "is_short"),
+    [(0.02, "abc", 0.02, True), (0.02, "ab", 0.1, False), (0.1, "abc", 0.1, False), (2.0, "", 2.0, False)],
+)
+def test_only_a_short_time_falls_back_to_the_default(setting, persistent, in_use, is_short):
+    times = speaker(setting, persistent=persistent)
+    assert (times.in_use, times.is_short) == (in_use, is_short)

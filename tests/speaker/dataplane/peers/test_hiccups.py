@@ -157,3 +157,12 @@ def test_a_second_node_counts_as_cut_off_before_its_first_pings_end_only_if_it_h
     a.gossip("c", **news)
     a.run(0.01)
     assert ("b" in a.working) == waits
+
+
+def test_a_second_node_that_misses_its_pings_counts_as_cut_off_before_gossip_loses_it():
+    a = Observer(hiccup_time=1.0, has_persistence=True)
+    a.silent.add("c")
+    a.gossip("c", suspected=True)
+    a.power_off("b")
+    a.run(0.05)
+    assert "b" in a.working

@@ -8,7 +8,7 @@ import pytest
 
 from speaker.dataplane.peers.away_nodes import MAX_EARLY_PINGS, MAX_PINGERS
 from speaker.dataplane.peers.pinger import PingTimes
-from tests.speaker.dataplane.peers.observer import CRASHED, Observer, name_nodes, on_lan
+from tests.speaker.dataplane.peers.observer import CRASHED, STOPPING, Observer, name_nodes, on_lan
 
 
 @pytest.mark.parametrize(("size", "pinged"), [(4, 1), (5, 4), (16, 15), (17, 1)])
@@ -110,3 +110,10 @@ def test_a_speaker_that_loses_all_peers_is_alone_and_blames_its_own_node(lost, b
     a.run(1.0)
     a.power_on(*lost)
     assert a.nodes.silences.summarize(a.now).keys() == {blamed}
+
+
+def test_the_restart_of_a_speaker_that_has_announced_it_is_no_silence():
+    a = Observer()
+    a.gossip("b", **STOPPING)
+    a.gossip("b")
+    assert not a.nodes.silences.summarize(a.now)
