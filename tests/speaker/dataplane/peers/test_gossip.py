@@ -11,6 +11,7 @@ import trio
 
 from memberlist import Config, Event, open_member
 from speaker.dataplane.peers.gossip import ADDRESS_TIMEOUT, Gossip
+from speaker.dataplane.peers.new_port import ROUND_INTERVAL, SILENT_ROUNDS
 from tests.tools.places import free_port
 from tests.tools.virtual.steady import on_steady_clock
 from tests.tools.waiting import PATIENCE, until
@@ -35,7 +36,7 @@ class Hooks:
     def get_state(self, *, join: bool) -> bytes:
         return b"records"
 
-    def merge_state(self, state: bytes) -> None:
+    async def merge_state(self, state: bytes) -> None:
         self.states.append(state)
 
 
@@ -76,14 +77,17 @@ async def test_a_speaker_joins_its_seeds_and_those_that_start_late() -> None:
             nursery.cancel_scope.cancel()
 
 
-def make(address: str, port: int = 0) -> Gossip:
+def make(address: str, port: int = 0, **callbacks) -> Gossip:
     config = Config.local(name="node-1", bind=(address, port))
-    return Gossip(config, opened=list, joined=lambda _: None, on_event=lambda _: None, hooks=Hooks())
+    return Gossip(
+        config, opened=list, joined=lambda _: None, on_event=lambda _: None, hooks=Hooks(), **callbacks
+    )
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM], ids=["TCP", "UDP"])
 async def test_gossip_has_a_problem_until_its_port_is_free(kind: int, autojump_clock: object) -> None:
-    gossip = make("127.0.0.1", port := free_port())
+    reported: list[str] = []
+    gossip = make("127.0.0.1", port := free_port(), failed=lambda: reported.append(gossip.problem))
     assert gossip.problem
     async with trio.open_nursery() as nursery:
         with socket.socket(type=kind) as other:
@@ -92,6 +96,7 @@ async def test_gossip_has_a_problem_until_its_port_is_free(kind: int, autojump_c
             gossip.allow_joining()
             assert not await find_lost_address(gossip)
             assert f"port {port}: Address already in use" in gossip.problem
+            assert reported == [gossip.problem]
         await until(lambda: not gossip.problem)
         nursery.cancel_scope.cancel()
 
@@ -108,7 +113,9 @@ async def test_gossip_gives_up_an_address_that_the_node_never_gets(autojump_cloc
     async with trio.open_nursery() as nursery:
         nursery.start_soon(gossip.run)
         gossip.allow_joining()
+        began = trio.current_time()
         assert await find_lost_address(gossip) == "this node does not have the address 192.0.2.77"
+        assert trio.current_time() - began >= ADDRESS_TIMEOUT, "the node may just be getting it"
         nursery.cancel_scope.cancel()
 
 
@@ -133,6 +140,19 @@ async def test_gossip_gives_up_only_an_address_that_was_replaced(steps, is_lost,
     assert await find_lost_address(gossip) == expected
 
 
+async def test_a_task_that_already_waits_learns_of_a_replaced_address(autojump_clock: object) -> None:
+    gossip = make("192.0.2.1")
+    gossip.set_node_addresses({"192.0.2.1": "eth0"})
+
+    async def replace_address() -> None:
+        await trio.sleep(1.0)
+        gossip.set_node_addresses({"192.0.2.2": "eth0"})
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(replace_address)
+        assert "192.0.2.2 instead of" in await find_lost_address(gossip)
+
+
 @on_steady_clock
 async def test_gossip_starts_on_a_new_port_only_when_a_peer_has_reached_it() -> None:
     gossip = make("127.0.0.1", port := free_port())
@@ -143,7 +163,9 @@ async def test_gossip_starts_on_a_new_port_only_when_a_peer_has_reached_it() -> 
         gossip.set_seeds((f"127.0.0.1:{peer.address[1]}",), protocols_to_test=("TCP", "UDP"))
         gossip.allow_joining()
         nursery.start_soon(gossip.run)
+        began = trio.current_time()
         await until(lambda: f"its new TCP port {port}" in gossip.problem)
+        assert trio.current_time() - began >= SILENT_ROUNDS * ROUND_INTERVAL, "the peers need time to dial"
         assert peer.node("node-1") is None
         peer.keep_joined([f"127.0.0.1:{port}"])
         await until(lambda: peer.node("node-1") and not gossip.problem)

@@ -158,3 +158,16 @@ def test_an_invalid_file_of_timings_is_an_error(tmp_path: Path, text: str) -> No
     (tmp_path / "config.json").write_text(text, encoding="latin-1")
     with pytest.raises(SettingsError, match=r"config\.json: "):
         gossip_config.make_config(settings(tmp_path))
+
+
+def test_a_file_of_timings_replaces_the_wan_profile_entirely(tmp_path: Path) -> None:
+    (tmp_path / "config.json").write_text(json.dumps({**DURATIONS, **NUMBERS}))
+    with_flag = gossip_config.make_config(settings(tmp_path, "--ml-wan-config"))
+    assert with_flag == gossip_config.make_config(settings(tmp_path))
+
+
+@pytest.mark.parametrize(("extra", "warnings"), [({}, 0), ({"GossipNodez": 3}, 1)])
+def test_a_misspelled_key_causes_a_warning(tmp_path, caplog, extra, warnings):
+    (tmp_path / "config.json").write_text(json.dumps({**DURATIONS, **NUMBERS, **extra}))
+    gossip_config.make_config(settings(tmp_path))
+    assert caplog.messages.count("gossip_settings_unknown") == warnings

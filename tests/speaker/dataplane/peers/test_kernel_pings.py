@@ -147,3 +147,12 @@ def test_lost_peers_are_resolved_sparsely_and_each_once_when_the_link_returns():
 
     assert [count_requests(now, is_alone=True) for now in (0.0, 0.1, INTERVAL)] == [1, 0, 1]
     assert [count_requests(INTERVAL, is_alone=False) for _ in range(2)] == [5, 0]
+
+
+def test_requests_for_lost_peers_share_the_budget_of_arp_frames():
+    refresh = NeighborRefresh(FrameBudget())
+    addresses = [bytes([peer]) for peer in range(5)]
+    for now, is_alone in ((0.0, True), (0.1, False)):
+        for address in addresses:
+            refresh.take_request(address, now, is_alone=is_alone)
+    assert [refresh.take_request(b"other", now, is_alone=False) for now in (1.0, 2.0)] == [False, True]

@@ -143,3 +143,32 @@ async def test_an_empty_key_means_no_encryption(tmp_path: Path) -> None:
     file.touch()
     await key_rotation.wait_for_key(ring, file)
     assert keys_of(ring) == []
+
+
+def test_a_key_that_returns_to_the_secret_is_not_removed_with_the_old_ones() -> None:
+    ring = Keyring([OLD])
+    rotation = Rotation(ring)
+    rotation.seen(NEW, 0.0)
+    rotation.tick(USE_AFTER)
+    rotation.seen(OLD, USE_AFTER + FORGET_AFTER - 1)
+    rotation.tick(USE_AFTER + FORGET_AFTER)
+    assert keys_of(ring) == [NEW, OLD]
+
+
+async def test_the_log_has_each_step_of_a_rotation_and_each_problem_once(tmp_path, autojump_clock, caplog):
+    caplog.set_level("INFO")
+    ring, file = Keyring(), tmp_path / "secretkey"
+
+    async def follow() -> None:
+        await key_rotation.wait_for_key(ring, file)
+        await key_rotation.follow_key_file(ring, file)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(follow)
+        for secret in (b"one", b"", b"two"):
+            await trio.sleep(3 * READ_INTERVAL)
+            file.write_bytes(secret)
+        await trio.sleep(USE_AFTER + FORGET_AFTER + 3 * READ_INTERVAL)
+        nursery.cancel_scope.cancel()
+    steps = ["key_awaited", "key_unreadable", "key_seen", "key_used", "keys_forgotten"]
+    assert caplog.messages == [f"gossip_{step}" for step in steps]

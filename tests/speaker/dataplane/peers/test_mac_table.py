@@ -77,3 +77,28 @@ def test_any_text_can_be_parsed_as_arp_table(text: str) -> None:
 def test_without_gossip_any_sender_may_be_a_speaker() -> None:
     sender = MacTable(has_gossip=False).identify(B, 0.0)
     assert (sender.speaker, sender.is_other_host) == (None, False)
+
+
+def test_known_speakers_are_certain_even_while_another_is_unresolved(tmp_path: Path) -> None:
+    table = tmp_path / "arp"
+    table.write_text(HEAD + LINE + UNRESOLVED)
+    peers = MacTable(table)
+    of_metallb = [MemberMacs("go", "10.0.0.3", ()), MemberMacs("more", "10.0.0.4", ())]
+    peers.update([MemberMacs("b", "10.0.0.2", (B,)), *of_metallb])
+    senders = [peers.identify(mac, 0.0) for mac in (B, METALLB)]
+    assert [(sender.name, sender.certain) for sender in senders] == [("b", True), ("go", True)]
+
+
+def test_a_new_speaker_of_metallb_is_not_taken_for_a_foreign_host(tmp_path: Path) -> None:
+    table = tmp_path / "arp"
+    table.write_text(HEAD + LINE)
+    peers = MacTable(table)
+    peers.update([MemberMacs("more", "10.0.0.4", (), has_left=True)])
+    assert peers.identify(METALLB, 0.0).is_other_host
+    peers.update([MemberMacs("go", "10.0.0.3", ())])
+    assert peers.identify(METALLB, 0.0).speaker == "go"
+
+
+def test_neighbors_on_other_link_types_are_skipped() -> None:
+    on_infiniband = LINE.replace(".3 ", ".5 ").replace("02:", "80:" * 15)
+    assert parse_arp_table(HEAD + on_infiniband + LINE) == {"10.0.0.3": render_mac(METALLB)}

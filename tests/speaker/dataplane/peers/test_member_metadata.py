@@ -14,6 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from speaker.dataplane.l2.links import Link
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import (
     ABILITIES,
@@ -125,3 +126,40 @@ def test_fields_of_later_versions_are_ignored() -> None:
     read = member_metadata.decode(bytes(longer))
     assert (read.macs, read.abilities) == ((b"\x02\xc7\x1e\x07\x00\x0b",), 7)
     assert read.bid == MedBid(1, 2, is_sent=True)
+
+
+@pytest.mark.parametrize(
+    ("macs", "unable", "missing", "shortened"),
+    [
+        (1, 0, 1, set()),
+        (8, 0, 1, {"vlans"}),
+        (16, 0, 32, {"vlans", "addresses"}),
+        (16, 64, 32, {"vlans", "addresses", "missing"}),
+    ],
+)
+def test_overlong_metadata_loses_the_least_important_lists_first(macs, unable, missing, shortened):
+    full = MemberMetadata(
+        macs=(b"123456",) * macs,
+        addresses=(bytes(16),) * macs,
+        vlans=((bytes(16), b"123456"),) * (2 * macs if macs < MAX_MACS else macs),
+        unable=(1 << 31,) * unable,
+        missing=(1 << 31,) * missing,
+    )
+    read = member_metadata.decode(member_metadata.encode(full))
+    assert {
+        name for name in full.__struct_fields__ if getattr(read, name) != getattr(full, name)
+    } == shortened
+
+
+def test_the_last_mac_addresses_give_way_to_failed_networks_and_ranks() -> None:
+    full = MemberMetadata((b"123456",) * MAX_MACS, (1 << 31,) * MAX_UNABLE, ranks=((1 << 31, 1),) * 16)
+    read = member_metadata.decode(member_metadata.encode(full))
+    assert (read.unable, read.ranks) == (full.unable, full.ranks)
+    assert 0 < len(read.macs) < MAX_MACS
+
+
+def test_the_ports_of_a_bond_are_listed_last_and_replace_no_interface() -> None:
+    bond = Link(1, "bond0", b"bond-0", True, True, True, b"link-local", ports=(b"port-1", b"port-2"))
+    other = Link(2, "eth2", b"port-2", True, True, True, b"link-local")
+    macs = member_metadata.list_macs([bond, other], {"bond0": b"IPv4"})
+    assert list(macs.items()) == [(b"bond-0", b"IPv4"), (b"port-2", b"link-local"), (b"port-1", b"IPv4")]
