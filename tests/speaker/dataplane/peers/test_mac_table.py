@@ -102,3 +102,13 @@ def test_a_new_speaker_of_metallb_is_not_taken_for_a_foreign_host(tmp_path: Path
 def test_neighbors_on_other_link_types_are_skipped() -> None:
     on_infiniband = LINE.replace(".3 ", ".5 ").replace("02:", "80:" * 15)
     assert parse_arp_table(HEAD + on_infiniband + LINE) == {"10.0.0.3": render_mac(METALLB)}
+
+
+def test_a_speaker_is_no_foreign_host_and_only_a_foreign_host_is_named_by_its_mac_address() -> None:
+    peers = MacTable()
+    peers.update([MemberMacs("b", "10.0.0.2", (B,))])
+    senders = [peers.identify(mac, 0.0) for mac in (B, STRANGER)]
+    assert [(each.name, each.is_other_host) for each in senders] == [
+        ("b", False),
+        (render_mac(STRANGER), True),
+    ]

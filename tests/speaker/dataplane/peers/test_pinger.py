@@ -81,3 +81,9 @@ def test_the_port_is_tested_until_its_first_reply_which_then_stays():
     for reply in (PingReply.ECHO, PingReply.PORT_CLOSED, PingReply.PORT_OPEN):
         pinger.handle_reply(GOSSIP, ROUTED, reply)
     assert (pinger.port_reply, pinger.take_port_test(10.0)) == (PingReply.PORT_CLOSED, False)
+
+
+def test_a_node_is_not_alive_before_its_first_reply_on_a_lan():
+    pinger = start()
+    ping(pinger, 1, GOSSIP)
+    assert not pinger.is_alive

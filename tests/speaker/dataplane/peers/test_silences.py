@@ -63,3 +63,48 @@ def test_a_node_that_never_returns_is_forgotten():
     assert log.was_silent("n1", since=0)
     log.summarize(SILENCE_LIFETIME + 1)
     assert not log.was_silent("n1", since=0)
+
+
+def log_silences(*spans, node="n1"):
+    log = SilenceLog("n0")
+    for since, until in spans:
+        log.begin(node, since)
+        log.end(node, until)
+    return log
+
+
+@pytest.mark.parametrize(("gap", "expected"), [(0.25, (1, 2.25)), (1.0, (2, 1.0))])
+def test_silences_with_only_a_short_gap_count_as_one(gap, expected):
+    summary = log_silences((0.0, 1.0), (1.0 + gap, 2.0 + gap)).summarize(5.0)["n1"]
+    assert (summary.count, summary.longest) == expected
+
+
+def test_each_silence_is_forgotten_at_its_own_time():
+    log = log_silences((0.0, 1.0), (10.0, 11.0))
+    assert log.summarize(SILENCE_LIFETIME + 5)["n1"].count == 1
+    assert not log.summarize(SILENCE_LIFETIME + 15)
+
+
+@pytest.mark.parametrize(("silent", "counts"), [("n0", True), ("n1", True), ("n2", False)])
+def test_frames_to_a_node_may_be_lost_in_its_silence_or_in_the_own(silent, counts):
+    log = log_silences((0.0, 1.0), node=silent)
+    assert [log.was_silent("n1", since) for since in (0.5, 1.5)] == [counts, False]
+
+
+@pytest.mark.parametrize(
+    ("lost_at", "replying", "blamed"),
+    [
+        pytest.param({"n1": 9, "n2": 9}, {"n3"}, {"n0"}, id="half"),
+        pytest.param({"n1": 9, "n2": 9}, {"n3", "n4"}, {"n1", "n2"}, id="minority"),
+        pytest.param({"n1": 0, "n2": 9}, set(), {"n1", "n2"}, id="one after the other"),
+        pytest.param({"n1": 9}, set(), {"n1"}, id="the only peer"),
+    ],
+)
+def test_the_own_node_is_blamed_only_if_it_loses_half_of_the_nodes_at_once(lost_at, replying, blamed):
+    log = SilenceLog("n0")
+    for node, since in lost_at.items():
+        log.begin(node, since)
+    log.check_own_side(replying, 9.0)
+    for node in lost_at:
+        log.end(node, 10.0)
+    assert log.summarize(10.0).keys() == blamed

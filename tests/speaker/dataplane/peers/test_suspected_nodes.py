@@ -117,3 +117,12 @@ def test_the_restart_of_a_speaker_that_has_announced_it_is_no_silence():
     a.gossip("b", **STOPPING)
     a.gossip("b")
     assert not a.nodes.silences.summarize(a.now)
+
+
+def test_a_node_that_stays_suspected_is_pinged_again_with_the_next_news_from_gossip():
+    a = Observer()
+    a.gossip("b", suspected=True)
+    a.run(1.0)
+    assert not a.nodes.pinged_addresses
+    a.gossip("c")
+    assert on_lan("b").address in a.nodes.pinged_addresses

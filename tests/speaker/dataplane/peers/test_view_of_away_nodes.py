@@ -96,3 +96,17 @@ def test_an_away_node_loses_its_vips_if_it_may_pass_connections_to_a_failed_node
     assert a.gossip("c", State.LEFT).away == away
     a.gossip("b")
     assert a.make_away("b").away == {"b"}, "its new speaker has made new shares"
+
+
+@pytest.mark.parametrize(("state", "away"), [(State.ALIVE, {"b"}), (State.DEAD, set())])
+def test_a_new_speaker_believes_the_announcement_of_a_stop_only_while_gossip_reaches_its_sender(state, away):
+    a = Viewer("c")
+    a.gossip("b", state, stopping=True)
+    assert a.run(0.1).away == away
+
+
+def test_a_late_reply_from_the_gossip_port_reaches_the_view_too():
+    a = Viewer()
+    a.make_away("b")
+    a.port_reply = PingReply.PORT_CLOSED
+    assert a.run(1.0).crashed == {"b"}
