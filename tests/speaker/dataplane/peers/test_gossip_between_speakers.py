@@ -81,3 +81,12 @@ async def test_a_speaker_that_has_only_heard_of_a_peer_has_joined_but_lacks_the_
         assert a.joined == [False]
         a.join(c)
         await until(lambda: a.joined == [False, True])
+
+
+@on_steady_clock
+async def test_a_speaker_joins_the_seeds_that_it_has_got_before_its_port_was_open():
+    a, b = Speaker("a"), Speaker("b")
+    async with run_speakers(b):
+        a.join(b)
+        async with run_speakers(a):
+            await until(lambda: b.gossip.node("a"))
