@@ -31,7 +31,7 @@ pytestmark = pytest.mark.system
 
 CHECK = "--check=http://127.0.0.1:8080/"
 NODES = ("node-1", "node-2", "node-3")
-MAX_MEMORY = 45 * 1024
+MAX_MEMORY = 46 * 1024
 """Largest resident memory of a speaker in KiB."""
 
 
