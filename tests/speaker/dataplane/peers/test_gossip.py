@@ -12,32 +12,10 @@ import trio
 from memberlist import Config, Event, open_member
 from speaker.dataplane.peers.gossip import ADDRESS_TIMEOUT, Gossip
 from speaker.dataplane.peers.new_port import ROUND_INTERVAL, SILENT_ROUNDS
+from tests.speaker.dataplane.peers.gossip_hooks import Hooks
 from tests.tools.places import free_port
 from tests.tools.virtual.steady import on_steady_clock
 from tests.tools.waiting import PATIENCE, until
-
-
-class Hooks:
-    """Stands in for the speaker.  Gossip calls `reconnecting` before it tries a silent address again."""
-
-    def __init__(self) -> None:
-        self.dialled: list[str] = []
-        self.states: list[bytes] = []
-
-    def reconnecting(self, address: str) -> None:
-        self.dialled.append(address)
-
-    def inform_first(self, name: str) -> tuple[str, ...]:
-        return ()
-
-    def failover_time(self, node: object) -> None:
-        return None
-
-    def get_state(self, *, join: bool) -> bytes:
-        return b"records"
-
-    async def merge_state(self, state: bytes) -> None:
-        self.states.append(state)
 
 
 @pytest.fixture

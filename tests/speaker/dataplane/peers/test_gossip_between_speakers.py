@@ -10,7 +10,7 @@ from memberlist.wire import codec
 from memberlist.wire.messages import Alive
 from speaker.dataplane.peers import gossip
 from speaker.dataplane.peers.gossip import Gossip
-from tests.speaker.dataplane.peers.test_gossip import Hooks
+from tests.speaker.dataplane.peers.gossip_hooks import Hooks
 from tests.tools.virtual.steady import on_steady_clock
 from tests.tools.waiting import PATIENCE, until
 
