@@ -171,6 +171,8 @@ class NodeLeaseWriter(Writer):
         self._leases, self._nodes, self._states = watches.node_leases, watches.nodes, watches.config_states
         self._settings, self._dataplane, self._facts = settings, dataplane, facts
         self._on_change = on_change
+        self._doubts: tuple[ReportedDoubt, ...] | None = None
+        """This speaker's last report, which the watch may not show yet."""
         self._is_forbidden = False
         """True if the API refuses to write the Lease, as with the RBAC roles of MetalLB or an older Crier."""
         self._has_old_controller = False
@@ -214,10 +216,12 @@ class NodeLeaseWriter(Writer):
 
     def _collect_doubts(self, published: tuple[ReportedDoubt, ...], now: float) -> tuple[ReportedDoubt, ...]:
         """Return the doubts to publish.  A new speaker keeps the former one's until it has joined."""
-        if not self._dataplane.has_joined:
-            return published
-        known = {state.node for state in self._states.objects.values()}
-        return list_doubts_to_report(self._node, self._dataplane.availability, known, published, now)
+        if self._dataplane.has_joined:
+            known = {state.node for state in self._states.objects.values()}
+            self._doubts = list_doubts_to_report(
+                self._node, self._dataplane.availability, known, published, now
+            )
+        return published if self._doubts is None else self._doubts
 
     @property
     def needs_annotations(self) -> bool:

@@ -192,7 +192,10 @@ class Inputs:
             election.me not in leaving or election.would_keep(vip.entry)
         )
         choice = election.choose_owner(vip)
-        if may_choose or election.me in (choice and choice.node, election.elect_speaker(vip.entry)):
+        # The placed node accepts even if it is doubtful.  It may not know that the placement is new.
+        is_placed = vip.entry.placement == election.me and election.would_keep(vip.entry)
+        is_elected = election.me in (choice and choice.node, election.elect_speaker(vip.entry))
+        if may_choose or is_placed or is_elected:
             self._timers.set(vip.address, self._now + OFFER_DELAY, HandoverOffer(query.speaker, vip.record))
 
     def _handle_reply(self, vip: VipState, reply: ReplyReceived) -> Cause | None:
