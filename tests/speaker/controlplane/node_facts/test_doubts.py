@@ -22,7 +22,7 @@ from crier.kube.model.node_facts import facts_document
 from speaker.controlplane.node_facts.doubts import LIFETIME, list_doubts_to_report
 from speaker.ipc.availability import Availability
 from speaker.ipc.messages import Members, MemberStatus, NodeAddresses
-from tests.speaker.controlplane.lab import NODES, SPACE, Cluster, running
+from tests.speaker.controlplane.lab import NODES, SPACE, Cluster, embedded_api_only, running
 from tests.tools.waiting import until
 
 NOW = 1_800_000_000.0
@@ -84,6 +84,7 @@ async def test_the_lease_has_a_doubt_until_a_speaker_that_has_joined_sees_none(c
         await until(read, lambda found: found == "")
 
 
+@embedded_api_only
 async def test_another_speakers_report_causes_no_new_plan(cluster: Cluster) -> None:
     async def report(*doubts: ReportedDoubt) -> None:
         lease = facts_document("iris2", "uid", {}, {}, (), doubts=doubts)
