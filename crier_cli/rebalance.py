@@ -62,7 +62,7 @@ class Rebalanced:
     """The result of `crier rebalance`."""
 
     complete: bool
-    """True if no planned move is stuck.  With `--dry-run`, true only if no move is needed."""
+    """True if no move of the plan is stuck.  With `--dry-run`, true only if no move is needed."""
     planned: tuple[Planned, ...]
     """The moves that spread the VIPs evenly."""
     moved: tuple[Moved, ...]

@@ -27,6 +27,7 @@ RULES: Final = (
     (r"(?i)\b(?:reflex|planner process)\b", "the data plane, the control plane"),
     (r"(?i)(?<![24]-)\boctets?\b", "byte"),  # but the RFCs' "4-octet AS number"
     (r"(?i)\bhardware address", "MAC address"),
+    (r"(?i)\boptional\*? moves?\b", "planned move"),
 )
 """Patterns and what to write instead."""
 
@@ -44,6 +45,7 @@ NOT_A_VERB: Final = re.compile(
 PRODUCT: Final = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", "speaker")
 RETIRED_NAMES: Final = {
     "restriction": "network_id",
+    "optional_moves": "planned_moves",
     "StartAnswering": "StartResponding",
     "StopAnswering": "StopResponding",
     "can_answer": "can_respond",

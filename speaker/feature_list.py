@@ -108,7 +108,7 @@ HANDOVERS: Final = FeatureEntry(
     "planned moves",
     "handovers.feature:Handovers",
     is_configured=lambda _: True,
-    safe_state="no optional move leaves the node, and no move to it is undone",
+    safe_state="no planned move leaves the node, and no move to it is undone",
     fallback="withdraw_handovers",
 )
 # Moves a VIP off a node that lives, but does not serve it.

@@ -240,7 +240,7 @@ class Settings(CommonSettings):
         needs="--keep-connections",
         help="seconds for which open connections wait for a silent node, before they are reset",
     )
-    optional_moves: bool = flags.switch(
+    planned_moves: bool = flags.switch(
         "--optional-moves",
         env="CRIER_OPTIONAL_MOVES",
         default=True,

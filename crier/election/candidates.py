@@ -76,7 +76,7 @@ class ServiceOptions(msgspec.Struct, frozen=True):
 
     lb_class: str = ""
     ignore_exclude_lb: bool = False
-    optional_moves: bool = True
+    planned_moves: bool = True
 
 
 class ServiceDecision(msgspec.Struct, frozen=True, gc=False):

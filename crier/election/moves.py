@@ -1,6 +1,6 @@
-"""Gives the reason and the targets of every planned move, by which a VIP leaves a node that works.
+"""Gives the reason and the targets of every move by which a VIP leaves a node that works.
 
-An *optional* move happens only if it resets no connection and breaks no session (`sessions.py`), and if the
+A *planned* move happens only if it resets no connection and breaks no session (`sessions.py`), and if the
 target does as well as the present node in a test.  The speaker that has the VIP calls `find_move`, checks
 that (`speaker/features/handovers/`), and reports reason and target to the controller, which moves the VIP
 (`allocator/placement/`).  `crier drain` and a speaker that stops ask the same function for a *forced* move.
@@ -62,13 +62,13 @@ def find_cordoned_nodes(nodes: Mapping[str, Node]) -> frozenset[str]:
     return frozenset(name for name, node in nodes.items() if node.cordoned)
 
 
-def loses_vips_with_speaker(node: Node, *, optional_moves: bool, has_only_pod: bool = False) -> bool:
+def loses_vips_with_speaker(node: Node, *, planned_moves: bool, has_only_pod: bool = False) -> bool:
     """Return whether a node's VIPs move when its speaker stops.  Otherwise a peer stands in for that.
 
     `has_only_pod`: all ready pods of one of its VIPs are there.  Such a node has not been drained, so its
     speaker probably only restarts.
     """
-    return node.leaving if optional_moves and not has_only_pod else not node.ready
+    return node.leaving if planned_moves and not has_only_pod else not node.ready
 
 
 def find_nodes_to_avoid(
@@ -95,7 +95,7 @@ def should_routers_avoid_node(
     options: ServiceOptions,
 ) -> bool:
     """Return whether routers should send a Service's new connections to other nodes than this one."""
-    if not options.optional_moves:
+    if not options.planned_moves:
         return False
     pod_counts = count_ready_pods(slices)
     # `find_nodes_allowed_by_endpoints` is None unless the policy is Local and the endpoints name their nodes.
@@ -125,7 +125,7 @@ class Move(NamedTuple):
 
     reason: MoveReason
     targets: frozenset[str]
-    """The nodes that may get the VIP.  Without any, an optional move does not happen."""
+    """The nodes that may get the VIP.  Without any, a planned move does not happen."""
     ready_nodes: frozenset[str]
     candidates: frozenset[str] = frozenset()
     """The targets, and the last resorts for a VIP that cannot stay, such as cordoned nodes."""
@@ -185,7 +185,7 @@ def find_move(
     """Return the move that the VIPs of these Services should make from their owner; None if they should stay.
 
     `now` is the Unix time.  `is_forced`: the VIPs cannot stay.  The caller must skip any other move if a user
-    has pinned a Service to its node, or has turned optional moves off.
+    has pinned a Service to its node, or has turned planned moves off.
     """
     if owner not in nodes:
         return None
@@ -196,7 +196,7 @@ def find_move(
         ready_nodes &= find_ready_nodes(member.slices)
     reason: MoveReason | None = MoveReason.FORCED
     if not is_forced:
-        reason = _find_optional_reason(nodes[owner], ready_nodes, is_local=bool(local_members))
+        reason = _find_planned_reason(nodes[owner], ready_nodes, is_local=bool(local_members))
     if reason is None:
         return None
     # Sessions hold a VIP only while their pods stay.  Without a local pod, the owner loses the VIP anyway.
@@ -225,7 +225,7 @@ def _add_targets(
     return move._replace(targets=targets, candidates=candidates, doubts=doubts)
 
 
-def _find_optional_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool) -> MoveReason | None:
+def _find_planned_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool) -> MoveReason | None:
     has_ready_pod = node.name in ready_nodes
     if has_ready_pod and len(ready_nodes) == 1:
         return None  # each connection needs this node anyway

@@ -290,7 +290,7 @@ class ClusterState:
         return ServiceOptions(
             lb_class=self.speaker_flag("lb-class"),
             ignore_exclude_lb=self.speaker_flag("ignore-exclude-lb") == "true",
-            optional_moves=all(each.optional_moves for each in self.speaker_reports.values()),
+            planned_moves=all(each.planned_moves for each in self.speaker_reports.values()),
         )
 
     def with_services(self, services: Mapping[str, Service]) -> ClusterState:

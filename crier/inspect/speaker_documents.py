@@ -525,8 +525,8 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     """In the view `own`: True if the speaker reaches all speakers that `members` leaves out."""
     lacks_members: bool = False
     """In the view `own`: True if the speaker misses too many members for `members` to list them all."""
-    optional_moves: bool = True
-    """The flag `--optional-moves`."""
+    planned_moves: bool = msgspec.field(default=True, name="optional_moves")
+    """The flag `--optional-moves`, which turns planned moves on."""
     failures: tuple[Failure, ...] = ()
     """The parts of the speaker that a bug has stopped."""
     tests_half_open: bool = False

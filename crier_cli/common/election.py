@@ -147,8 +147,8 @@ class Election:
         group = [self.plan.decisions[key] for key in sorted(self._find_group(decision))]
         if (move := self._find_move(group, owner, is_forced=False)) is None:
             return None
-        if not self.options.optional_moves:
-            return DueMove(move, why_not="optional moves are turned off")
+        if not self.options.planned_moves:
+            return DueMove(move, why_not="planned moves are turned off")
         services = (self.view.services[each.service] for each in group)
         if any(
             each.is_pinned_by_user and each.annotations.get(NODE_ANNOTATION) == owner for each in services

@@ -11,7 +11,7 @@ from crier_cli.verify import objects
 from crier_cli.verify.objects import BACKEND, BACKEND_PORT, Target
 
 FIELD_MANAGER: Final = "crier-drill"
-"""It is not the controller's name, so the chosen node counts as a user's pin, which optional moves obey."""
+"""It is not the controller's name, so the chosen node counts as a user's pin, which planned moves obey."""
 
 
 def service(name: str, target: Target, lb_class: str) -> dict[str, Any]:

@@ -125,8 +125,8 @@ class OwnerExplainer:
         node = self._cluster.nodes.get(self._owner)
         if node is None or not node.cordoned or not self._decision.tiers:
             return ""
-        if not self._election.options.optional_moves:
-            return "; the node is cordoned, but optional moves are turned off"
+        if not self._election.options.planned_moves:
+            return "; the node is cordoned, but planned moves are turned off"
         until = "a pod is ready elsewhere"
         if self._owner in self._election.find_ready_nodes(self._decision):
             until = "its pods terminate, or one is ready elsewhere"

@@ -122,7 +122,7 @@ class ControlPlane:
             facts,
             send=link.send,
             on_sent=self.metrics.desired_states.add,
-            optional_moves=settings.optional_moves,
+            planned_moves=settings.planned_moves,
         )
         self.reporter = Reporter(
             settings,

@@ -46,7 +46,7 @@ class Planner:
     ) -> None:
         self._settings, self._dataplane, self._watches, self._bgp = settings, dataplane, watches, bgp
         self._on_new_config = on_new_config
-        options = ServiceOptions(settings.lb_class, settings.ignore_exclude_lb, settings.optional_moves)
+        options = ServiceOptions(settings.lb_class, settings.ignore_exclude_lb, settings.planned_moves)
         self._l2_planner = L2Planner(settings.node_name, options, failures)
         self._missing_speakers = MissingSpeakers(settings.node_name)
         self.config = ActiveConfig()

@@ -37,9 +37,9 @@ class StateSender:
         *,
         send: Callable[[DesiredState | Seeds], None],
         on_sent: Callable[[], None],
-        optional_moves: bool,
+        planned_moves: bool,
     ) -> None:
-        self._optional_moves = optional_moves
+        self._planned_moves = planned_moves
         self._dataplane, self._watches, self._planner, self._bgp = dataplane, watches, planner, bgp
         self._facts, self._send, self._on_sent = facts, send, on_sent
         self._seeds = Seeds(())
@@ -79,7 +79,7 @@ class StateSender:
             for each in (plan.services.values() if plan.cordoned else ())
             if each.placed_on in plan.cordoned and find_ready_nodes(each.slices) == {each.placed_on}
         }
-        loses_vips = partial(loses_vips_with_speaker, optional_moves=self._optional_moves)
+        loses_vips = partial(loses_vips_with_speaker, planned_moves=self._planned_moves)
         nodes = self._watches.nodes.objects.items()
         return tuple(
             sorted(name for name, node in nodes if loses_vips(node, has_only_pod=name in with_only_pod))

@@ -200,13 +200,13 @@ def test_an_address_does_not_end_on_a_cordoned_or_avoided_node() -> None:
     assert simulate(only_avoided, "drain", "iris1").lost == 1
 
 
-def test_without_optional_moves_a_cordon_moves_nothing() -> None:
+def test_without_planned_moves_a_cordon_moves_nothing() -> None:
     state = cluster(placed={"web": "iris1"})
     speakers = (
-        replace(each, document=replace_field(each.document, optional_moves=False)) for each in state.speakers
+        replace(each, document=replace_field(each.document, planned_moves=False)) for each in state.speakers
     )
     (shift,) = simulate(replace(state, speakers=tuple(speakers)), "cordon", "iris1").shifts
-    assert (shift.after, shift.why) == ("iris1", "optional moves are turned off")
+    assert (shift.after, shift.why) == ("iris1", "planned moves are turned off")
 
 
 def test_a_cordon_spreads_the_addresses_that_do_not_need_the_node() -> None:

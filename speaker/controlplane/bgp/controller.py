@@ -98,7 +98,7 @@ class BgpController:
         self._reads_passwords = settings.reads_bgp_passwords
         self._record = record
         self._config = ActiveBgpConfig()
-        self._options = ServiceOptions(settings.lb_class, settings.ignore_exclude_lb, settings.optional_moves)
+        self._options = ServiceOptions(settings.lb_class, settings.ignore_exclude_lb, settings.planned_moves)
         self._route_planner = RoutePlanner(self._me, self._options, failures)
         self._announced = AnnouncedByBgp()
         self._native: NativeBackend | None = None

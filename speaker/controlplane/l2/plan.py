@@ -101,7 +101,7 @@ class L2Plan:
     selections: tuple[NodeSelection, ...] = ()
     """For each set of L2Advertisements, the nodes that it selects."""
     cordoned: frozenset[str] = frozenset()
-    """The nodes that `--balance` avoids because they may go soon; none without optional moves."""
+    """The nodes that `--balance` avoids because they may go soon; none without planned moves."""
     identity: object = field(default_factory=object)
     """A token that identifies this plan in the history of later plans, without keeping the plan in memory."""
     history: tuple[_PlanDiff, ...] = ()
@@ -290,7 +290,7 @@ class L2Planner:
             grouped,
             services if updates else self._plan.services,
             tuple(self._selections),
-            cordoned=find_cordoned_nodes(self._nodes) if self._options.optional_moves else frozenset(),
+            cordoned=find_cordoned_nodes(self._nodes) if self._options.planned_moves else frozenset(),
             history=(step, *self._plan.history[: HISTORY_LENGTH - 1]),
         )
 

@@ -105,7 +105,7 @@ class Documents:
             # About keeping connections alive when a VIP moves.  `add_status` fills in the other fields.
             keeping=KeepingStatus(connections=connections),
             desired_state=DesiredStateStatus(self._sender.generation),
-            optional_moves=self._settings.optional_moves,
+            planned_moves=self._settings.planned_moves,
             tests_half_open=True,
         )
         head = self._features.add_status(head)

@@ -67,7 +67,7 @@ class HandoverReporter:
         self._context = context
         self._handovers = SafeHandovers(
             context.settings.node_name,
-            optional_moves=context.settings.optional_moves,
+            planned_moves=context.settings.planned_moves,
             list_doubts=context.dataplane.list_doubts,
         )
         self._idle_vips = IdleVips()

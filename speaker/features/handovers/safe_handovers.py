@@ -148,10 +148,10 @@ class SafeHandovers:
         self,
         node: str,
         *,
-        optional_moves: bool = True,
+        planned_moves: bool = True,
         list_doubts: Callable[[Iterable[str]], list[Doubt]] = lambda _: [],
     ) -> None:
-        self._optional_moves, self._list_doubts = optional_moves, list_doubts
+        self._planned_moves, self._list_doubts = planned_moves, list_doubts
         self._availability = Availability()
         self.plan = L2Plan()
         self.services_to_move: set[str] = set()
@@ -207,10 +207,10 @@ class SafeHandovers:
     @property
     def _needs_successors(self) -> bool:
         node = self._nodes.get(self._node)
-        return node is not None and loses_vips_with_speaker(node, optional_moves=self._optional_moves)
+        return node is not None and loses_vips_with_speaker(node, planned_moves=self._planned_moves)
 
     def _find_move(self, group: Iterable[str], now: float) -> Move | None:
-        """Return a group's optional move.  If it can make none, return the one that a stop would force."""
+        """Return a group's planned move.  If it can make none, return the one that a stop would force."""
         planned = [self.plan.services[key] for key in group]
 
         def find(*, is_forced: bool) -> Move | None:
@@ -225,7 +225,7 @@ class SafeHandovers:
             ]
             return find_move(self._node, members, self._nodes, now, is_forced=is_forced)
 
-        move = find(is_forced=False) if self._optional_moves else None
+        move = find(is_forced=False) if self._planned_moves else None
         return find(is_forced=True) if self._needs_successors and not (move and move.targets) else move
 
     def _find_preferred_nodes(

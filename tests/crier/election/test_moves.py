@@ -130,7 +130,7 @@ def prefers_same_node(pods: GroupMember) -> GroupMember:
 def test_routers_avoid_a_node_that_is_going_while_half_of_the_pods_remain(pods, cordon, is_avoided) -> None:
     situation = "a", pods.service, pods.slices, frozenset(cordon)
     assert should_routers_avoid_node(*situation, ServiceOptions()) is is_avoided
-    assert not should_routers_avoid_node(*situation, ServiceOptions(optional_moves=False))
+    assert not should_routers_avoid_node(*situation, ServiceOptions(planned_moves=False))
 
 
 @pytest.mark.parametrize("fields", [{"session_affinity": "ClientIP"}, {"tcp_ports": (21, 30000)}], ids=str)
@@ -201,14 +201,14 @@ def test_affinity_holds_a_vip_while_its_clients_can_keep_their_pods(member, is_f
 
 
 @pytest.mark.parametrize(
-    ("optional_moves", "has_only_pod", "loses"),
+    ("planned_moves", "has_only_pod", "loses"),
     [(True, False, True), (False, False, False), (True, True, False)],
 )
 def test_a_cordoned_node_keeps_its_vips_in_an_upgrade_unless_drained(
-    optional_moves, has_only_pod, loses
+    planned_moves, has_only_pod, loses
 ) -> None:
     assert (
-        loses_vips_with_speaker(cordoned("a"), optional_moves=optional_moves, has_only_pod=has_only_pod)
+        loses_vips_with_speaker(cordoned("a"), planned_moves=planned_moves, has_only_pod=has_only_pod)
         == loses
     )
 

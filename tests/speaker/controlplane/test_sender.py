@@ -41,5 +41,5 @@ def test_a_cordoned_node_keeps_a_vip_with_its_only_pod(pods, placed_on, is_ready
     )
     parts, sent = MagicMock(plan=plan(cluster, "b", ServiceOptions()), bfd=None), []
     parts.nodes.objects, parts.hello.generation = cluster.nodes, 0
-    StateSender(*[parts] * 5, send=sent.append, on_sent=list, optional_moves=True).send_desired_state()
+    StateSender(*[parts] * 5, send=sent.append, on_sent=list, planned_moves=True).send_desired_state()
     assert sent[0].leaving == tuple(leaving)

@@ -76,7 +76,7 @@ class _SampledSyn(NamedTuple):
 class Speaker:
     """The feature `handovers` of one node, with the packet socket and the conntrack table that it reads."""
 
-    def __init__(self, world: ServingWorld, name: str, *, optional_moves: bool) -> None:
+    def __init__(self, world: ServingWorld, name: str, *, planned_moves: bool) -> None:
         self.announced: set[str] = set()
         self.served: set[tuple[str, Pod]] = set()
         """The conntrack entries.  They vanish with their pod."""
@@ -91,7 +91,7 @@ class Speaker:
         self.l2_statuses = SimpleNamespace(objects={}, synced=True)
         self.nodes = SimpleNamespace(objects={})
         context: Any = SimpleNamespace(
-            settings=SimpleNamespace(node_name=name, optional_moves=optional_moves),
+            settings=SimpleNamespace(node_name=name, planned_moves=planned_moves),
             api=SimpleNamespace(patch=world.annotate_status),
             cluster=self,
             dataplane=self.dataplane,
@@ -151,9 +151,9 @@ class ServingWorld(World):
             self.allocate(name, VIP, local=local)
             self.put(replace(self.services[f"default/{name}"], tcp_ports=ports[name]))
 
-    async def start_speakers(self, nursery: trio.Nursery, *, optional_moves: bool) -> None:
+    async def start_speakers(self, nursery: trio.Nursery, *, planned_moves: bool) -> None:
         for name in NODES:
-            self.speakers[name] = Speaker(self, name, optional_moves=optional_moves)
+            self.speakers[name] = Speaker(self, name, planned_moves=planned_moves)
             await self.speakers[name].feature.start(nursery)
 
     def find_outcomes(self, through: str, port: int, client: str = "") -> list[tuple[str, Pod | None]]:

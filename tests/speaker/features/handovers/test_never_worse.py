@@ -1,4 +1,4 @@
-"""Plays each seeded history with and without optional moves.  Clients must never be worse off with them.
+"""Plays each seeded history with and without planned moves.  Clients must never be worse off with them.
 
 `CRIER_FIRST_SEED` chooses other histories, and `CRIER_MOVE_SEEDS` their number.
 """
@@ -126,14 +126,14 @@ class Moment(NamedTuple):
     """True if the speaker has reported a safe handover that needs no delay."""
 
 
-async def record(seed: int, *, optional_moves: bool) -> list[Moment]:
+async def record(seed: int, *, planned_moves: bool) -> list[Moment]:
     """Play a history up to its first failover, after which the VIP's node is a matter of luck."""
     history, moments = History(seed), []
     world = history.world
     with pytest.MonkeyPatch.context() as patch:
         replace_kernel(patch)
         async with trio.open_nursery() as nursery:
-            await world.start_speakers(nursery, optional_moves=optional_moves)
+            await world.start_speakers(nursery, planned_moves=planned_moves)
             for _ in (tick for pause in history.play() for tick in range(int(pause / TICK))):
                 success = world.tick()
                 if world.has_failed_over:
@@ -182,11 +182,11 @@ def list_harmful_owners(on: list[Moment], off: list[Moment]) -> Iterator[str]:
 
 
 def play_on_and_off(seed: int) -> list[list[Moment]]:
-    return [virtual.run(partial(record, seed, optional_moves=each), seed=seed) for each in (True, False)]
+    return [virtual.run(partial(record, seed, planned_moves=each), seed=seed) for each in (True, False)]
 
 
 @pytest.mark.parametrize("seed", [*THREE_OWNERS, *SEEDS])
-def test_optional_moves_leave_no_client_worse_off(seed: int) -> None:
+def test_planned_moves_leave_no_client_worse_off(seed: int) -> None:
     on, off = play_on_and_off(seed)
     assert {each.owner for each in off} <= {NODES[0], ""}, "the switch has not stopped a move"
     assert find_longest(list_harmful_owners(on, off)) <= UNDO_TIME, "clients are worse off"
@@ -216,7 +216,7 @@ def test_with_source_ranges_the_former_owner_decides_whether_the_pods_are_to_bla
         world.put(replace(world.services["default/web"], has_source_ranges=True))
         world.pods["web"].append(pod := Pod("node-2"))
         async with trio.open_nursery() as nursery:
-            await world.start_speakers(nursery, optional_moves=True)
+            await world.start_speakers(nursery, planned_moves=True)
             for tick in range(int(UNDO_TIME / TICK)):
                 world.cordoned = set(NODES) - {"node-2"} if tick > 4 else set()
                 pod.closed_ports = {80} if is_pod_broken and world.owner == "node-2" else set()
@@ -241,7 +241,7 @@ def test_a_move_off_a_node_that_has_failed_the_serving_tests_is_not_undone(faile
         world.put(replace(world.services["default/web"], has_source_ranges=True))  # so it moves untested
         world.pods["web"].append(Pod("node-2"))
         async with trio.open_nursery() as nursery:
-            await world.start_speakers(nursery, optional_moves=True)
+            await world.start_speakers(nursery, planned_moves=True)
             world.speakers["node-2"].dataplane.list_failed_nodes = lambda _: failed
             for tick in range(int(UNDO_TIME / TICK)):
                 world.cordoned = set(NODES) - {"node-2"} if tick > 4 else set()

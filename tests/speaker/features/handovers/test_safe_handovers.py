@@ -231,8 +231,8 @@ def test_a_vip_that_stays_with_its_pod_has_the_least_bad_successor(
     assert (review.passed, review.successors) == ({}, {VIP: successor})
 
 
-def test_without_optional_moves_only_a_node_that_is_not_ready_names_successors(a: NodeA) -> None:
-    a.handovers = SafeHandovers("a", optional_moves=False)
+def test_without_planned_moves_only_a_node_that_is_not_ready_names_successors(a: NodeA) -> None:
+    a.handovers = SafeHandovers("a", planned_moves=False)
     a.put_service(ready="c")
     a.cordon()
     assert not any(a.run_tests())
