@@ -43,7 +43,8 @@ def describe(command: str, parser: argparse.ArgumentParser, common: list[tuple[s
     yield f"\n## {command}\n"
     if "--via" in parser._option_string_actions:
         rows = [row for row in rows if row not in common]
-        yield f"\nIt takes the [common flags](#common-flags){', and:' if rows else '.'}\n"
+        if not rows:
+            yield "\nIt takes only the [common flags](#common-flags).\n"
     if rows:
         yield from table(COLUMNS, rows)
 
