@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from crier.election.move_causes import MoveCause
-from crier.election.moves import MoveReason
 from crier.kube.model.addresses import Address, format_quoted_list
 from crier.kube.model.annotations import IGNORE_ADVICE, NODE_ANNOTATION
 from crier.kube.model.move_history import PastMove
@@ -195,12 +194,15 @@ def node_changed(service: str, before: str, after: str, move: PastMove | None) -
     return ServiceEvent(service, "Normal", "NodeChanged", f"{message}: {move.why}", cause=move.cause)
 
 
-def moved(service: str, before: str, after: str, reason: MoveReason, cause: MoveCause) -> ServiceEvent:
+def moved(service: str, before: str, after: str, cause: MoveCause) -> ServiceEvent:
     """Return the Event for VIPs that the controller moves away from a node that works."""
-    if reason is MoveReason.PODS:
+    moving = f'its addresses move from "{before}" to "{after}"'
+    if cause is MoveCause.PODS:
         message = f'all its ready pods are on node "{after}", so its addresses move there from "{before}"'
+    elif cause is MoveCause.CORDON:
+        message = f"{moving}, because its node is cordoned or shuts down"
     else:
-        message = f'its addresses move from "{before}" to "{after}", because {reason.value}'
+        message = f"{moving}, because its pods on that node are terminating, and a ready one runs elsewhere"
     return ServiceEvent(service, "Normal", "NodeChanged", message, cause=cause.value)
 
 

@@ -29,7 +29,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from allocator.timers import ServiceTimers
-from crier.election.moves import MoveReason
+from crier.election.move_causes import MoveCause
 from crier.election.pod_nodes import PodNodes
 
 STARTUP_DELAY: Final = 10.0
@@ -55,7 +55,7 @@ class VipState(NamedTuple):
     pods: PodNodes
     placed_on: str
     """The node in the annotation `crier.dev/node`."""
-    reason: MoveReason
+    reason: MoveCause
     """Why the VIP should go to `safe_target`, if there is one."""
     avoided: Mapping[str, float]
     """The nodes on which the Service has failed, each with the Unix time from which it may go there again."""
@@ -76,7 +76,7 @@ class DueMove(NamedTuple):
     node: str
     valid_until: float = inf
     """Unix time from which the move might reset a connection."""
-    reason: MoveReason | None = None
+    reason: MoveCause | None = None
     """Set if the VIP may have connections, so that the move relies on the speaker's report."""
     is_undo: bool = False
     """Set by `placement.py` if the VIP returns to `node`, because its clients get no replies where it is."""
@@ -154,12 +154,12 @@ def _find_wanted_move(history: _History, state: VipState, now: float) -> DueMove
     """Return where the VIP should be, regardless of delays.  The node is "" if there is no target."""
     if now < history.unused_until:
         return DueMove(state.pods.only_node, history.unused_until)
-    if state.reason is MoveReason.PODS and state.safe_target != state.pods.ready_node:
+    if state.reason is MoveCause.PODS and state.safe_target != state.pods.ready_node:
         return None  # the delay counts from when the controller sees all ready pods on the target
     return DueMove(state.safe_target, history.safe_until, state.reason)
 
 
-def _find_end_of_delay(history: _History, pods: PodNodes, reason: MoveReason | None) -> float:
+def _find_end_of_delay(history: _History, pods: PodNodes, reason: MoveCause | None) -> float:
     """Return the Unix time from which a move may happen.  `reason` is None for an unused VIP."""
     if reason is None:
         return history.starting_until

@@ -21,7 +21,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from itertools import chain, islice
-from typing import Final
 
 from allocator import events
 from allocator.addresses.status_write import StatusWrite, addresses_in_status
@@ -36,8 +35,7 @@ from allocator.placement.vip_index import VipIndex
 from allocator.steps import Steps
 from crier.election.candidates import ServiceOptions, format_unique_addresses
 from crier.election.cluster_state import ObjectsByService
-from crier.election.move_causes import MoveCause
-from crier.election.moves import MoveReason
+from crier.election.move_causes import PLANNED_CAUSES, MoveCause
 from crier.election.own_addresses import without_foreign_addresses
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
@@ -48,13 +46,6 @@ from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceL2Status
 from crier.ops.containment import Failures
-
-_CAUSES: Final = {
-    MoveReason.CORDON: MoveCause.CORDON,
-    MoveReason.TERMINATING_POD: MoveCause.TERMINATING_POD,
-    MoveReason.PODS: MoveCause.PODS,
-    MoveReason.FORCED: MoveCause.HANDED_OVER,
-}
 
 
 class Placement:
@@ -322,7 +313,7 @@ class Placement:
             self.vips.put(service.key, addresses, node)
 
     def _review_group(self, group: set[str], services: Mapping[str, Service], now: float) -> None:
-        """Decide whether a group must move: back after a failed move, or on for a `MoveReason`."""
+        """Decide whether a group must move: back after a failed move, or on in a planned move."""
         group_key = min(group)
         for key in group - {group_key}:  # only the group's first Service has the state of the move
             self._forget_move(key)
@@ -363,12 +354,12 @@ class Placement:
             has_slices=any(map(self.endpoints.has_slices, group)),
         )
 
-    def _assume_reason(self, placed_on: str, members: Iterable[Service]) -> MoveReason:
+    def _assume_reason(self, placed_on: str, members: Iterable[Service]) -> MoveCause:
         """Return the only reason that an older speaker, which reports none, can have for a handover."""
         if self.chooser.is_cordoned(placed_on):
-            return MoveReason.CORDON
+            return MoveCause.CORDON
         is_local = any(each.has_local_policy for each in members)
-        return MoveReason.TERMINATING_POD if is_local else MoveReason.PODS
+        return MoveCause.TERMINATING_POD if is_local else MoveCause.PODS
 
     def _may_move_all(self, members: Collection[Service], move: DueMove, now: float) -> bool:
         if move.reason is not None and move.reason.is_urgent:  # a cordoned node or a terminating pod
@@ -464,7 +455,7 @@ class Placement:
         move = self._due_moves.pop(group_key)
         if now >= move.valid_until:  # the evidence that the move resets no connection has expired
             return
-        if move.reason is MoveReason.PODS:  # with several pods, the next move to them must wait longer
+        if move.reason is MoveCause.PODS:  # with several pods, the next move to them must wait longer
             self._timing.note_move_to_pods(group_key, self.endpoints.find_pod_nodes(group))
         before = self.vips.node_of(group_key)
         for service in sorted((services[key] for key in group), key=lambda each: (each.created, each.key)):
@@ -472,9 +463,11 @@ class Placement:
                 yield replace(_write_move(service, before, move, now), is_urgent=True)
 
 
-def _read_reason(statuses: Iterable[ServiceL2Status]) -> MoveReason | None:
+def _read_reason(statuses: Iterable[ServiceL2Status]) -> MoveCause | None:
     """Return the reason that the speaker gives for a handover."""
-    return next(filter(None, (MoveReason.__members__.get(each.move_reason) for each in statuses)), None)
+    return next(
+        (cause for each in statuses for cause in PLANNED_CAUSES if cause.name == each.move_reason), None
+    )
 
 
 def _find_safe_target(statuses: Iterable[ServiceL2Status], placed_on: str) -> str:
@@ -491,9 +484,8 @@ def _write_move(service: Service, before: str, move: DueMove, now: float) -> Sta
         write = replace(make_node_write(service, move.node, event), avoided_nodes=avoided_nodes)
         cause = MoveCause.UNDONE
     elif move.reason is not None:
-        cause = _CAUSES[move.reason]
-        event = events.moved(service.key, before, move.node, move.reason, cause)
-        write = make_node_write(service, move.node, event)
+        cause = move.reason
+        write = make_node_write(service, move.node, events.moved(service.key, before, move.node, cause))
     else:  # no client has used the VIP
         return make_node_write(service, move.node)
     return replace(write, moves=service.format_history_with(make_move(now, before, move.node, cause)))

@@ -21,30 +21,16 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from enum import Enum
 from itertools import chain
 from typing import NamedTuple
 
 from crier.election.candidates import ServiceOptions, find_nodes_allowed_by_endpoints
+from crier.election.move_causes import MoveCause
 from crier.election.ranking import TEST_RESULTS, ClusterFacts, Doubt, RankedNode, Reason, VipFacts, rank_nodes
 from crier.election.sessions import has_affinity, has_sessions
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
-
-
-class MoveReason(Enum):
-    """Why a VIP should leave its node.  The values are the texts that users read."""
-
-    CORDON = "its node is cordoned or shuts down"
-    TERMINATING_POD = "its pods on that node are terminating, and a ready one runs elsewhere"
-    PODS = "all its ready pods are on another node"
-    FORCED = "its node must give it up"
-
-    @property
-    def is_urgent(self) -> bool:
-        """True if new connections would be lost on the present node, so that no delay applies."""
-        return self is not MoveReason.PODS
 
 
 def count_ready_pods(slices: Iterable[EndpointSlice]) -> Counter[str]:
@@ -123,7 +109,8 @@ class GroupMember(NamedTuple):
 class Move(NamedTuple):
     """A move that should happen."""
 
-    reason: MoveReason
+    reason: MoveCause
+    """One of `PLANNED_CAUSES`, or `HANDED_OVER` for a forced move."""
     targets: frozenset[str]
     """The nodes that may get the VIP.  Without any, a planned move does not happen."""
     ready_nodes: frozenset[str]
@@ -194,7 +181,7 @@ def find_move(
     local_members = list(filter(_needs_local_pod, group))
     for member in local_members:
         ready_nodes &= find_ready_nodes(member.slices)
-    reason: MoveReason | None = MoveReason.FORCED
+    reason: MoveCause | None = MoveCause.HANDED_OVER
     if not is_forced:
         reason = _find_planned_reason(nodes[owner], ready_nodes, is_local=bool(local_members))
     if reason is None:
@@ -220,23 +207,23 @@ def _add_targets(
         *(Doubt(name, Reason.CORDONED) for name in candidates if nodes[name].leaving),
         *(Doubt(name, Reason.POD_TERMINATING) for name in candidates - with_pods),
     )
-    wanted = candidates & move.ready_nodes if move.reason is MoveReason.PODS else candidates
+    wanted = candidates & move.ready_nodes if move.reason is MoveCause.PODS else candidates
     targets = wanted.difference(doubt.name for doubt in doubts)
     return move._replace(targets=targets, candidates=candidates, doubts=doubts)
 
 
-def _find_planned_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool) -> MoveReason | None:
+def _find_planned_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool) -> MoveCause | None:
     has_ready_pod = node.name in ready_nodes
     if has_ready_pod and len(ready_nodes) == 1:
         return None  # each connection needs this node anyway
     if is_local and not ready_nodes:
         return None  # a terminating pod is the last resort
     if node.cordoned:
-        return MoveReason.CORDON
+        return MoveCause.CORDON
     if is_local and not has_ready_pod:
-        return MoveReason.TERMINATING_POD
+        return MoveCause.TERMINATING_POD
     # An endpoint outside the cluster has the node "".
-    return MoveReason.PODS if len(ready_nodes) == 1 and "" not in ready_nodes else None
+    return MoveCause.PODS if len(ready_nodes) == 1 and "" not in ready_nodes else None
 
 
 def keep_suitable_nodes(nodes: frozenset[str], group: Sequence[GroupMember], now: float) -> frozenset[str]:

@@ -21,14 +21,8 @@ from typing import Final, NamedTuple, TypeVar
 
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration, find_announcing_nodes, group_by_service
-from crier.election.moves import (
-    GroupMember,
-    Move,
-    MoveReason,
-    find_move,
-    find_preferred_nodes,
-    find_ready_nodes,
-)
+from crier.election.move_causes import MoveCause
+from crier.election.moves import GroupMember, Move, find_move, find_preferred_nodes, find_ready_nodes
 from crier.election.own_addresses import without_foreign_addresses
 from crier.election.owner import Choice, find_owner
 from crier.election.ranking import (
@@ -162,7 +156,7 @@ class Election:
             if move.may_go_to(each, doubts) and all(doubt.name != each.name for doubt in failed):
                 return DueMove(move, each)
         # A move off a cordoned node may go anywhere.  The other moves go to the nodes with ready pods.
-        wanted = self.view.nodes.keys() if move.reason is MoveReason.CORDON else move.ready_nodes
+        wanted = self.view.nodes.keys() if move.reason is MoveCause.CORDON else move.ready_nodes
         worst = find_worst((*facts.doubts.values(), *move.doubts, *doubts, *failed))
         refusals = {
             node: self._explain_refusal(group, move, node, worst) for node in sorted(wanted - {owner})
@@ -273,7 +267,7 @@ class Election:
 
 def _explain_affinity(move: Move, owner: str) -> str:
     text = "a move would give clients other pods (sessionAffinity: ClientIP), so the addresses stay"
-    if move.reason is not MoveReason.CORDON:
+    if move.reason is not MoveCause.CORDON:
         return text
     return (
         f"{text} until the node's {'pods or its speaker go' if owner in move.ready_nodes else 'speaker goes'}"
@@ -282,7 +276,7 @@ def _explain_affinity(move: Move, owner: str) -> str:
 
 def _join_refusals(move: Move, refusals: Mapping[str, str]) -> str:
     """Return why a move has no target, from the reason of each node."""
-    if move.reason is MoveReason.PODS:  # the only target is the node with all ready pods
+    if move.reason is MoveCause.PODS:  # the only target is the node with all ready pods
         (why,) = refusals.values()
         return why
     listed = short_list(f"{node}: {why}" for node, why in refusals.items())

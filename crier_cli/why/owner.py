@@ -18,7 +18,8 @@ from crier.diagnosis.checks.service import check_node_annotation, explain_owner_
 from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
-from crier.election.moves import Move, MoveReason
+from crier.election.move_causes import MoveCause
+from crier.election.moves import Move
 from crier.election.ranking import Reason
 from crier.election.reason_texts import describe_owner
 from crier.inspect.cluster import ClusterState
@@ -110,7 +111,7 @@ class OwnerExplainer:
         if due.target is None:
             return f"{reason}, but {due.why_not}"
         target = due.target.name
-        verb = "follow" if due.move.reason is MoveReason.PODS else f"move to {target}"
+        verb = "follow" if due.move.reason is MoveCause.PODS else f"move to {target}"
         if due.move.needs_idle_vip:
             harm = "a move would break the sessions that use its port range"
             return f"{reason}, but {harm}, so the addresses {verb} only when they are idle"
@@ -145,8 +146,8 @@ def list_past_moves(cluster: ClusterState, service: Service, owner: str) -> tupl
 
 
 def _describe_move_reason(move: Move) -> str:
-    if move.reason is MoveReason.PODS:
+    if move.reason is MoveCause.PODS:
         return f"all ready pods are on {short_list(move.ready_nodes)}"
-    if move.reason is MoveReason.CORDON:
+    if move.reason is MoveCause.CORDON:
         return "the node is cordoned"
     return f"its pods are terminating, and a ready one runs on {short_list(sorted(move.ready_nodes))}"

@@ -265,7 +265,7 @@ class ServiceL2Status(ServiceStatus):
     safe_handover_to: str = ""
     """The node to which the Service's VIPs should move, if that resets no connection."""
     move_reason: str = ""
-    """Why they should: the name of a `MoveReason`; "" if the speaker is older."""
+    """Why they should: the name of a `MoveCause`; "" if the speaker is older."""
     idle_at: str = ""
     """Set if that move is harmless only because the VIPs had no connections: the time of that check."""
     failed_targets: tuple[str, ...] = ()

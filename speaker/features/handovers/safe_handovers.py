@@ -24,10 +24,10 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from crier.election.move_causes import PLANNED_CAUSES, MoveCause
 from crier.election.moves import (
     GroupMember,
     Move,
-    MoveReason,
     find_move,
     find_preferred_nodes,
     find_ready_nodes,
@@ -69,7 +69,7 @@ class Handover(NamedTuple):
 class Review(NamedTuple):
     """The state of all handovers that should happen."""
 
-    passed: dict[Handover, MoveReason]
+    passed: dict[Handover, MoveCause]
     """For each group that should move now, the best target that has passed its test, and the reason."""
     to_test: list[Handover]
     """The targets whose test is due, the longest overdue first."""
@@ -112,7 +112,7 @@ class _TestResult(NamedTuple):
             return self._replace(ready_nodes=ready_nodes)
         return _TestResult(failures=self.failures if self.keeps_failing else 0, ready_nodes=ready_nodes)
 
-    def allows(self, reason: MoveReason) -> bool:
+    def allows(self, reason: MoveCause) -> bool:
         return self.verdict is Verdict.PASSED or (self.verdict is Verdict.UNTESTED and reason.is_urgent)
 
 
@@ -332,7 +332,7 @@ class SafeHandovers:
                 review.to_test.append(handover)
             if result.keeps_failing:
                 review.failed.append(handover)
-            elif move.reason is not MoveReason.FORCED and result.allows(move.reason):
+            elif move.reason in PLANNED_CAUSES and result.allows(move.reason):
                 review.passed[handover] = move.reason
             if not self._is_skipped(handover):
                 return

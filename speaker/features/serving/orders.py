@@ -17,7 +17,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from crier.election.moves import GroupMember, MoveReason, find_move
+from crier.election.move_causes import MoveCause
+from crier.election.moves import GroupMember, find_move
 from crier.election.ranking import rank_nodes
 from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import L2Plan
@@ -109,5 +110,5 @@ class Orders:
         group = [GroupMember(each.service, each.slices, None) for each in list_sharers(self._plan, address)]
         move = find_move(owner, group, self._nodes, unix_time)
         is_pinned = any(each.service.is_pinned_by_user for each in group)
-        targets = move.targets if move and move.reason is MoveReason.CORDON and not is_pinned else ()
+        targets = move.targets if move and move.reason is MoveCause.CORDON and not is_pinned else ()
         return True, next((name for name in able if name in targets), "")

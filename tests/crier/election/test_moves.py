@@ -16,9 +16,9 @@ from dataclasses import replace
 import pytest
 
 from crier.election.candidates import ServiceOptions
+from crier.election.move_causes import MoveCause
 from crier.election.moves import (
     GroupMember,
-    MoveReason,
     find_move,
     find_preferred_nodes,
     loses_vips_with_speaker,
@@ -30,7 +30,7 @@ from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided, parse_av
 from crier.kube.model.node import Node
 from tests.speaker.controlplane.builders import cordoned, endpoint, node, service, slice_of
 
-CORDON, TERMINATING_POD, PODS = MoveReason.CORDON, MoveReason.TERMINATING_POD, MoveReason.PODS
+CORDON, TERMINATING_POD, PODS = MoveCause.CORDON, MoveCause.TERMINATING_POD, MoveCause.PODS
 
 
 def pods_on(
@@ -41,7 +41,7 @@ def pods_on(
     return GroupMember(service(local=local), [slice_of("web", *pods)], frozenset(preferred))
 
 
-def move(*group: GroupMember, cordon: str = "", now: float = 0.0) -> tuple[MoveReason, str] | None:
+def move(*group: GroupMember, cordon: str = "", now: float = 0.0) -> tuple[MoveCause, str] | None:
     """Return the reason, and the targets in their order.  Node b has two VIPs, c one, and d none."""
     nodes = {name: cordoned(name) if name in cordon else node(name) for name in "abcd"}
     proposal = find_move("a", group, nodes, now)

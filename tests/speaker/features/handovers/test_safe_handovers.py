@@ -17,7 +17,7 @@ from msgspec.structs import replace as replace_field
 
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration
-from crier.election.moves import MoveReason
+from crier.election.move_causes import MoveCause
 from crier.election.ranking import Doubt, Reason
 from crier.inspect.move_tests import Verdict
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION, NODE_ANNOTATION
@@ -110,7 +110,7 @@ def targets(handovers: Iterable[Handover]) -> str:
 def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
     a.put_service(ready="bb")
     assert (a.review().passed, a.review().to_test) == ({}, [TO_B])
-    assert a.run_tests().passed == {TO_B: MoveReason.PODS}
+    assert a.run_tests().passed == {TO_B: MoveCause.PODS}
 
 
 @pytest.mark.parametrize(
@@ -185,7 +185,7 @@ def test_a_node_that_fails_its_test_is_passed_over_reported_and_tried_again(a: N
     assert (targets(review.passed), review.failed, review.successors) == ("c", [], {VIP: "c"})
     # `FAILURES_TO_REPORT` is 6 failures in a row.  They take about 3 s, so as many seconds are enough.
     assert a.run_tests(failing="b", seconds=FAILURES_TO_REPORT).failed == [TO_B]
-    assert a.run_tests(seconds=RETEST_INTERVAL)[:3] == ({TO_B: MoveReason.CORDON}, [], [])
+    assert a.run_tests(seconds=RETEST_INTERVAL)[:3] == ({TO_B: MoveCause.CORDON}, [], [])
 
 
 def test_a_passed_test_does_not_count_for_ever(a: NodeA) -> None:
@@ -202,7 +202,7 @@ def test_a_change_of_the_ready_pods_repeats_only_the_tests_that_have_failed(a: N
     assert targets(a.review().to_test) == "b"
     a.run_tests()
     a.put_service(ready="b")
-    assert (a.review().passed, a.review().to_test) == ({TO_B: MoveReason.CORDON}, [])
+    assert (a.review().passed, a.review().to_test) == ({TO_B: MoveCause.CORDON}, [])
 
 
 def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -> None:
