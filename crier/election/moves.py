@@ -124,11 +124,23 @@ class Move(NamedTuple):
     """True if pods that stay have a port range, whose sessions connection persistence does not keep."""
 
     def rank(
-        self, cluster: ClusterFacts, doubts: Iterable[Doubt] = (), tested_nodes: Container[str] = ()
+        self,
+        cluster: ClusterFacts,
+        doubts: Iterable[Doubt] = (),
+        tested_nodes: Container[str] = (),
+        preferred: Collection[str] = (),
     ) -> list[RankedNode]:
-        """Return the candidates, best first.  `doubts`: what else speaks against nodes for these VIPs."""
+        """Return the candidates, best first.  `doubts`: what else speaks against nodes for these VIPs.
+
+        `preferred`: the nodes above the last tier, which get that as their reason.
+        """
+        upper, lower = (
+            sorted(self.candidates.intersection(preferred)),
+            sorted(self.candidates.difference(preferred)),
+        )
         vip = VipFacts(
-            sorted(self.candidates),
+            [*upper, *lower],
+            tiers=(len(upper), len(lower)) if upper else (),
             doubts=(*self.doubts, *doubts),
             ready_nodes=self.ready_nodes,
             tested_nodes=tested_nodes,

@@ -174,15 +174,9 @@ class Election:
         if decision.tiers and (move := self._find_move(group, drained, is_forced=True)):
             facts, doubts = self._list_move_facts(group, drained, vip_counts)
             failed = self.cluster.list_failed_targets((each.service for each in group), drained)
-            if ranked := move.rank(facts, (*doubts, *failed)):
-                # A move ranks only within the best tier, so it does not know that a preference has decided.
-                preferred = frozenset(decision.candidates[: sum(decision.tiers[:-1])])
-                return [
-                    RankedNode(each.name, Reason.PREFERRED)
-                    if each.name in preferred and not each.severity
-                    else each
-                    for each in ranked
-                ]
+            preferred = decision.candidates[: sum(decision.tiers[:-1])]
+            if ranked := move.rank(facts, (*doubts, *failed), preferred=preferred):
+                return ranked
         # The speakers would obey no annotation, and choose as in a failover.
         choice = self.choose_owner(decision)
         return [RankedNode(choice.node, choice.reason, choice.until)] if choice else []
