@@ -63,13 +63,13 @@ must act.  If all speakers of a large cluster did, they would flood the LAN and 
 class MembershipChange(Struct, frozen=True):
     """The difference between two states of the gossip members, as sets of names."""
 
-    lost: AbstractSet[str]
+    lost: AbstractSet[str] = frozenset()
     """Speakers that are no longer reachable."""
-    returned: AbstractSet[str]
+    returned: AbstractSet[str] = frozenset()
     """Speakers that have become reachable."""
-    interfaces_changed: AbstractSet[str]
+    interfaces_changed: AbstractSet[str] = frozenset()
     """Nodes whose working interfaces have changed."""
-    no_longer_away: AbstractSet[str]
+    no_longer_away: AbstractSet[str] = frozenset()
     """Away nodes that lose their VIPs."""
     kernel_silent: AbstractSet[str] = frozenset()
     """Those of them whose kernel is known to have stopped replying."""
@@ -117,6 +117,32 @@ class MembershipChange(Struct, frozen=True):
         return self.lost | self.no_longer_away | self.hung | self.hiccup_over | self.interfaces_changed
 
 
+def _compare_views(me: str, before: PeerView, peers: PeerView) -> MembershipChange:
+    reached_before, reached = before.reachable or frozenset(), peers.reachable or frozenset()
+    returned = reached - reached_before
+    no_longer_away = before.away_macs.keys() - peers.away_macs.keys()
+    # `unable` has the network IDs for which each node has no working interface.
+    interfaces_changed = {name for name, _ in before.unable.items() ^ peers.unable.items()}
+    if before.own_link_hiccups != peers.own_link_hiccups:
+        interfaces_changed.add(me)
+    # The VIPs that this speaker was not allowed to take need a new decision, or they keep no responder.
+    may_take_more = _reaches_few_peers(before.connectivity) and not _reaches_few_peers(peers.connectivity)
+    return MembershipChange(
+        lost=reached_before - reached,
+        returned=returned,
+        interfaces_changed=interfaces_changed,
+        no_longer_away=no_longer_away - returned,
+        kernel_silent=no_longer_away & (peers.in_hiccup | peers.down),
+        leaving=no_longer_away & peers.leaving,
+        hung=peers.hung - before.hung,
+        hiccup_over=before.in_hiccup - peers.in_hiccup - reached,
+        doubts_changed={doubt.name for doubt in {*before.doubts} ^ {*peers.doubts}},
+        test_results_changed=peers.list_changed_test_results(before),
+        # `abilities` has a key for each speaker that gossip knows, alive or dead.
+        forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else frozenset(),
+    )
+
+
 class OwnerElection:
     """Holds this speaker's view of its peers, and finds the owner and the responder of a VIP in that view."""
 
@@ -147,46 +173,34 @@ class OwnerElection:
     def update(self, peers: PeerView, now: float) -> MembershipChange:
         """Store a new view of the peers, and return how it differs from the last view."""
         before = self.peers
-        none: frozenset[str] = frozenset()
         if before.reachable is None or peers.reachable is None:  # gossip is disabled
-            return MembershipChange(none, none, none, none)
-        lost, returned = before.reachable - peers.reachable, peers.reachable - before.reachable
-        was_away, away = before.away_macs.keys(), peers.away_macs.keys()
-        no_longer_away = was_away - away
-        # `away_macs[node]` maps each local interface on which an away node replies to that node's MAC.
-        replies_elsewhere = {name for name in away if before.away_macs.get(name) != peers.away_macs[name]}
-        for name in lost | returned | no_longer_away | replies_elsewhere:
-            interfaces = peers.away_macs.get(name, ())
-            self.history.note(name, now, speaker_runs=name in peers.reachable, interfaces=interfaces)
-        self._block_takeovers_while_alone(peers.connectivity, now, has_grown=bool(returned))
+            return MembershipChange()
+        change = _compare_views(self.me, before, peers)
+        self._note_in_history(before, peers, change, now)
+        self._block_takeovers_while_alone(peers.connectivity, now, has_grown=bool(change.returned))
         self._store_view(peers)
-        is_alone = peers.reachable == {self.me}
-        if is_alone and (lost or no_longer_away):
+        if peers.reachable == {self.me} and (change.lost or change.no_longer_away):
             self.lan_activity.start(now)
-        # The VIPs that this speaker was not allowed to take need a new decision, or they keep no responder.
-        may_take_more = _reaches_few_peers(before.connectivity) and not _reaches_few_peers(peers.connectivity)
-        # `unable` has the network IDs for which each node has no working interface.
-        interfaces_changed = {name for name, _ in before.unable.items() ^ peers.unable.items()}
-        if before.own_link_hiccups != peers.own_link_hiccups:
-            interfaces_changed.add(self.me)
-        kernel_silent = no_longer_away & (peers.in_hiccup | peers.down)
-        ended = {name for name in no_longer_away if name in peers.leaving or name not in kernel_silent}
+        self._note_ended_stand_ins(change, peers)
+        return change
+
+    def _note_in_history(
+        self, before: PeerView, peers: PeerView, change: MembershipChange, now: float
+    ) -> None:
+        """Note each node whose speaker has come or gone, or whose kernel replies on other interfaces."""
+        # `away_macs[node]` maps each local interface on which an away node replies to that node's MAC.
+        replies_elsewhere = {
+            name for name, macs in peers.away_macs.items() if before.away_macs.get(name) != macs
+        }
+        for name in change.lost | change.returned | change.no_longer_away | replies_elsewhere:
+            interfaces = peers.away_macs.get(name, ())
+            self.history.note(name, now, speaker_runs=name in (peers.reachable or ()), interfaces=interfaces)
+
+    def _note_ended_stand_ins(self, change: MembershipChange, peers: PeerView) -> None:
+        ended = change.leaving | (change.no_longer_away - change.kernel_silent)
         if ended or self._ended_stand_ins:
-            self._ended_stand_ins = ((ended | self._ended_stand_ins) & peers.members.keys()) - peers.reachable
-        return MembershipChange(
-            lost=lost,
-            returned=returned,
-            interfaces_changed=interfaces_changed,
-            no_longer_away=no_longer_away - returned,
-            kernel_silent=kernel_silent,
-            leaving=no_longer_away & peers.leaving,
-            hung=peers.hung - before.hung,
-            hiccup_over=before.in_hiccup - peers.in_hiccup - peers.reachable,
-            doubts_changed={doubt.name for doubt in {*before.doubts} ^ {*peers.doubts}},
-            test_results_changed=peers.list_changed_test_results(before),
-            # `abilities` has a key for each speaker that gossip knows, alive or dead.
-            forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else none,
-        )
+            known = (ended | self._ended_stand_ins) & peers.members.keys()
+            self._ended_stand_ins = known - (peers.reachable or frozenset())
 
     def _block_takeovers_while_alone(
         self, connectivity: Connectivity, now: float, *, has_grown: bool

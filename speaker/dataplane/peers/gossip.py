@@ -47,8 +47,8 @@ addresses one by one, and those that are still left must not look like replaceme
 
 LEAVE_TIMEOUT: Final = 1.0
 LIST_TIMEOUT: Final = 0.5
-"""Seconds from the first contact with a peer until gossip reports `joined` without a list of all members.
-The list comes only when this speaker connects to a seed.  It never does if all seeds have contacted it first.
+"""Seconds that gossip waits for a peer's list of all members, from the first contact with a peer.  Then it
+reports `joined` with False, and again with True when a list arrives.
 """
 MAX_STATES: Final = 16
 """Largest number of states from push/pulls that wait for `Hooks.merge_state`.  The oldest is dropped."""

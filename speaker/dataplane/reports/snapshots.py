@@ -11,7 +11,7 @@ import itertools
 import time
 from collections.abc import Iterable, Sequence
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import trio
@@ -71,6 +71,16 @@ _BATCH_SIZE: Final = 64
 reported."""
 
 
+class _SelfCheck(NamedTuple):
+    """The last result of a VIP's self-check, as `VipStatus` reports it."""
+
+    answered_by: tuple[str, ...] = ()
+    answered_at: float = 0.0
+    anomaly: str = ""
+    is_isolated: bool = False
+    """True if the self-check got no reply, but no other node replies on this LAN either."""
+
+
 class VipReport:
     """Creates the snapshot of all VIPs, a few at a time.  It encodes only the VIPs that have changed."""
 
@@ -121,10 +131,7 @@ class VipReport:
         address = ip_to_bytes(vip.address)
         interfaces = self._layer2.list_responding_interfaces(address) if vip.is_responding else ()
         counters = self._layer2.counters.get(address)
-        # Omit a fault from before the VIP moved, or users would blame the new owner.
-        is_outdated = self._monitor.blames_former_owner(vip.address, vip.owner)
-        answered_by, anomaly = ((), "") if is_outdated else self._monitor.last_repliers_and_fault(vip.address)
-        answered_at = None if is_outdated else self._monitor.evaluated_at(vip.address)
+        check = self._read_self_check(vip)
         choice = vip.choice if vip.choice and vip.choice.node == vip.owner else None
         return VipStatus(
             address=vip.address,
@@ -136,11 +143,10 @@ class VipReport:
             responses_sent=counters.responses_sent if counters else 0,
             gratuitous_sent=counters.gratuitous_sent if counters else 0,
             claimed_by=self._claimed_by(vip),
-            answered_by=answered_by,
-            answered_at=0.0 if answered_at is None else round(self._epoch + answered_at, 1),
-            anomaly=anomaly,
-            # True if the self-check got no reply, but no other node replies on this LAN either.
-            is_isolated=not is_outdated and self._monitor.is_isolated(vip.address),
+            answered_by=check.answered_by,
+            answered_at=check.answered_at,
+            anomaly=check.anomaly,
+            is_isolated=check.is_isolated,
             # The owner, if its speaker is down and this speaker does proxy ARP for it.
             stand_in_for=vip.stand_in_for or "",
             announces=self._announced_services(vip),
@@ -151,6 +157,15 @@ class VipReport:
             doubts=vip.entry.doubts,
             cause=vip.phase.cause if isinstance(vip.phase, Responding) else "",
         )
+
+    def _read_self_check(self, vip: VipState) -> _SelfCheck:
+        monitor, address = self._monitor, vip.address
+        if monitor.blames_former_owner(address, vip.owner):
+            return _SelfCheck()  # with a fault from before the VIP moved, users would blame the new owner
+        answered_by, anomaly = monitor.last_repliers_and_fault(address)
+        evaluated_at = monitor.evaluated_at(address)
+        answered_at = 0.0 if evaluated_at is None else round(self._epoch + evaluated_at, 1)
+        return _SelfCheck(answered_by, answered_at, anomaly, monitor.is_isolated(address))
 
     def _announced_services(self, vip: VipState) -> tuple[str, ...]:
         """Return the Services that this node announces with the VIP.  Services that share it may differ in

@@ -18,7 +18,8 @@ that share an address form a *group*, and move together.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from functools import partial
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
@@ -34,7 +35,7 @@ from crier.election.moves import (
     list_avoided,
     loses_vips_with_speaker,
 )
-from crier.election.ranking import ClusterFacts, Doubt, Reason
+from crier.election.ranking import ClusterFacts, Doubt, RankedNode, Reason
 from crier.election.shared_addresses import SharedAddresses
 from crier.inspect.move_tests import MAX_TESTED_NODES, Verdict
 from crier.kube.model.node import Node
@@ -92,6 +93,15 @@ class _WaitingGroup(NamedTuple):
     def services(self) -> Group:
         return tuple(each.service.key for each in self.announced)
 
+    def list_handovers(self, ranked: Iterable[RankedNode], doubts: Collection[Doubt]) -> list[Handover]:
+        """Return a handover to each of the ranked nodes to which the group may move."""
+        targets = (each.name for each in ranked if self.move.may_go_to(each, doubts))
+        return [Handover(self.services, self.addresses, target) for target in targets]
+
+    def needs_idle(self, handover: Handover, persistent_peers: Container[str]) -> bool:
+        """Return whether a handover would end connections or sessions, unless the VIPs are idle."""
+        return self.move.needs_idle_vip or handover.target not in persistent_peers
+
 
 class _TestResult(NamedTuple):
     verdict: Verdict | None = None
@@ -139,6 +149,13 @@ def can_take_back(
     # Ignore `not_on`, the mark of a running `crier drain`.  The command removes it after an undo.
     tiers = plan.find_candidates(replace(planned.vips[0], not_on=())).tiers
     return bool(tiers) and node in tiers[0] and can_take_over(plan, planned, node, availability)
+
+
+def _index_targets(handovers: Iterable[Handover]) -> defaultdict[Group, set[str]]:
+    targets: defaultdict[Group, set[str]] = defaultdict(set)
+    for handover in handovers:
+        targets[handover.services].add(handover.target)
+    return targets
 
 
 class SafeHandovers:
@@ -260,34 +277,24 @@ class SafeHandovers:
         self._availability = availability
         vips = self.plan.grouped.vips if self.services_to_move else ()
         vip_counts = Counter(vip.placed_on for vip in vips)
-        tested_nodes: dict[Group, set[str]] = defaultdict(set)
-        for handover in earlier:
-            tested_nodes[handover.services].add(handover.target)
+        tested_nodes = _index_targets(earlier)
         for group in self._list_waiting(announced, now):
             facts = self._list_facts(group)._replace(vip_counts=vip_counts, persistent_nodes=persistent_peers)
             doubts = self._list_doubts(group.addresses)
-            ranked = group.move.rank(facts, doubts, tested_nodes[group.services])
-            options = [
-                Handover(group.services, group.addresses, each.name)
-                for each in ranked
-                if group.move.may_go_to(each, doubts)
-            ]
+            rank = partial(group.move.rank, facts, tested_nodes=tested_nodes[group.services])
+            ranked = rank(doubts)
+            options = group.list_handovers(ranked, doubts)
             # The controller never moves a Service whose node a user has chosen, so that needs no test.
             if not group.is_pinned:
                 self._add_tests(review, options[:MAX_TESTED_NODES], earlier, group.move, now)
             review.needs_idle.extend(
-                each
-                for each in options[:MAX_TESTED_NODES]
-                if each in review.passed
-                and (group.move.needs_idle_vip or each.target not in persistent_peers)
+                each for each in options if each in review.passed and group.needs_idle(each, persistent_peers)
             )
-            if failed := [
-                Doubt(each.target, Reason.FAILS_TESTS) for each in options if self._is_skipped(each)
-            ]:
-                ranked = group.move.rank(facts, doubts + failed, tested_nodes[group.services])
+            if failed := self._list_failed_targets(options):
+                ranked = rank(doubts + failed)
             if ranked and (options or self._needs_successors):
                 successor = ranked[0].name
-                vip_counts[successor] += len(group.addresses)
+                vip_counts[successor] += len(group.addresses)  # so that the next group takes another node
                 if self._needs_successors:
                     review.successors.update(dict.fromkeys(group.addresses, successor))
         review.to_test.sort(key=lambda each: self._results[each].next_at)
@@ -336,6 +343,9 @@ class SafeHandovers:
                 review.passed[handover] = move.reason
             if not self._is_skipped(handover):
                 return
+
+    def _list_failed_targets(self, options: Iterable[Handover]) -> list[Doubt]:
+        return [Doubt(each.target, Reason.FAILS_TESTS) for each in options if self._is_skipped(each)]
 
     def _is_skipped(self, handover: Handover) -> bool:
         return handover in self._results and self._results[handover].failures >= FAILURES_TO_SKIP

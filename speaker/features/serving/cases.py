@@ -39,6 +39,10 @@ class MoveLimits(NamedTuple):
     failed_on: frozenset[str] = frozenset()
     may_move: bool = True
 
+    def select(self, nodes: Iterable[str]) -> tuple[str, ...]:
+        """Return those of the nodes to which the VIP may move."""
+        return tuple(name for name in nodes if self.may_move and name not in self.failed_on)
+
 
 class Pods(NamedTuple):
     """The pods behind a port, as they matter for a test."""
@@ -175,27 +179,33 @@ class Cases:
         # A test through the own kernel takes another path, so it counts only as a last resort.
         tests_itself = len(testers) == 1 and node in self.availability.crashed
         alternatives = tuple(name for name in ranked if name != self._me or tests_itself)[:MAX_ALTERNATIVES]
-        lead = next((name for name in testers if name not in ranked[:1]), self._me)
         failure = self.failures.get((node, addresses[0]))
-        # A failing node is retested even without an alternative, or its verdict would expire.
-        ports = {
-            port: pods
-            for port, pods in self._list_ports(services)
-            if failure or any(pods.find_excused_share(node, name) < 1 for name in alternatives)
-        }
         return Case(
             node,
             addresses,
-            ports,
+            # A failing node is retested even without an alternative, or its verdict would expire.
+            dict(self._list_ports(services)) if failure else self._select_ports(services, node, alternatives),
             alternatives,
-            successors=tuple(
-                name for name in alternatives if limits.may_move and name not in limits.failed_on
-            ),
+            successors=limits.select(alternatives),
             has_same_pods=not tests_itself and self._use_same_pods(services, (node, *alternatives)),
             is_owner=self._owners.get(vip.address) == node,
-            is_lead=lead == self._me,
+            is_lead=self._is_lead(testers, ranked),
             failure=failure,
         )
+
+    def _is_lead(self, testers: Iterable[str], ranked: list[str]) -> bool:
+        """Return whether this speaker decides: it is the first tester that is not the best alternative."""
+        return next((name for name in testers if name not in ranked[:1]), self._me) == self._me
+
+    def _select_ports(
+        self, services: Iterable[PlannedService], node: str, alternatives: tuple[str, ...]
+    ) -> dict[TcpPort, Pods]:
+        """Return the ports whose failure the node's own pods could not explain."""
+        return {
+            port: pods
+            for port, pods in self._list_ports(services)
+            if any(pods.find_excused_share(node, name) < 1 for name in alternatives)
+        }
 
     def _rank_alternatives(
         self, vip: Vip, services: list[PlannedService], node: str, failed_on: frozenset[str]
