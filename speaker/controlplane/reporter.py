@@ -146,19 +146,19 @@ class Reporter:
             await self._announced_due.wait()
             if (sent := self._sender.desired_state) is None:
                 continue
-            members = {member.name for member in self._dataplane.member_statuses}
+
             for reported in self.announced.update(self._planner.plan, sent.generation, self._dataplane):
-                change = self._note_takeover(reported, members)
+                change = self._note_takeover(reported)
                 service = self._watches.services.objects.get(change.service)
                 if event := report_change(change, service, self._node, self._is_reporter):
                     self._record_event(event)
             self.l2_statuses.wake()
 
-    def _note_takeover(self, change: Change, members: set[str]) -> Change:
+    def _note_takeover(self, change: Change) -> Change:
         """Update the annotations for the ServiceL2Status.  Return the change with the same reason."""
         notes, plan, availability = self.l2_statuses.notes, self._planner.plan, self._dataplane.availability
         if isinstance(change, Assigned):
-            change = explain_takeover(change, self._node, plan, availability, members)
+            change = explain_takeover(change, self._node, plan, availability)
             placed_on = plan.services[change.service].placed_on
             notes[change.service] = describe_takeover(change, self._node, placed_on, unix_time())
         elif isinstance(change, Withdrawn):

@@ -6,8 +6,6 @@ annotations of the new ServiceL2Status, where the controller finds them later.
 
 from __future__ import annotations
 
-from collections.abc import Container
-
 from msgspec.structs import replace
 
 from crier.election.move_causes import MoveCause
@@ -23,19 +21,12 @@ from speaker.controlplane.l2.plan import L2Plan
 from speaker.ipc.availability import Availability
 
 
-def explain_takeover(
-    change: Assigned, node: str, plan: L2Plan, availability: Availability, members: Container[str]
-) -> Assigned:
-    """Return the change with the text for the cause that the data plane has reported, if there is one.
-
-    `members`: the nodes that gossip knows.  In a cluster that boots, it lacks some.
-    """
+def explain_takeover(change: Assigned, node: str, plan: L2Plan, availability: Availability) -> Assigned:
+    """Return the change with the text for the cause that the data plane has reported, if there is one."""
     if not change.cause:
         return change
     cause, former, detail = MoveCause(change.cause), change.former, ""
-    if cause is MoveCause.OWNER_FAILED and former and former not in members:
-        cause = MoveCause.NO_SPEAKER
-    elif cause is MoveCause.NO_CANDIDATE and former:
+    if cause is MoveCause.NO_CANDIDATE and former:
         objection = plan.decisions[change.service].why_not_candidate(former)
         detail = objection.text if objection else ""
     elif cause is MoveCause.UNHEALTHY and former:
@@ -43,7 +34,7 @@ def explain_takeover(
     why = f"{former}: {detail}" if detail else cause.describe(former or "its former node", node)
     if former in plan.cordoned:
         why += "; that node was cordoned or shut down"
-    return replace(change, why=why, cause=cause.value)
+    return replace(change, why=why)
 
 
 def describe_takeover(change: Assigned, node: str, placed_on: str, now: float) -> dict[str, str]:

@@ -378,8 +378,13 @@ class OwnerElection:
             return state.phase.cause if isinstance(state.phase, Responding) else ""
         if choice is None or choice.cause is None:
             return MoveCause.HANDED_OVER if former else ""
-        has_stand_in_ended = choice.cause is MoveCause.OWNER_FAILED and former in self._ended_stand_ins
-        return MoveCause.STAND_IN_ENDED if has_stand_in_ended else choice.cause
+        if choice.cause is not MoveCause.OWNER_FAILED:
+            return choice.cause
+        if former in self._ended_stand_ins:
+            return MoveCause.STAND_IN_ENDED
+        # In a cluster that boots, gossip does not know all nodes yet.
+        is_known = (former or state.entry.placed_on) in self.peers.members
+        return MoveCause.OWNER_FAILED if is_known else MoveCause.NO_SPEAKER
 
 
 @lru_cache(maxsize=1)

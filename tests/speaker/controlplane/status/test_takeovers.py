@@ -26,18 +26,19 @@ from tests.speaker.controlplane.builders import (
 BOTH = Availability(frozenset("ab"))
 
 
-def explain(cause: str, former=None, pods="ab", availability=BOTH, members="ab") -> Assigned:
+def explain(cause: str, former=None, pods="ab", availability=BOTH) -> Assigned:
     web = service("web", "10.20.30.1", placed_on="a", local=True)
     slices, nodes = [slice_of("web", *map(endpoint, pods))], [former or node("a"), node("b")]
     planned = plan(view([web], slices, nodes, configuration(ad_object())), "b", ServiceOptions())
     change = Assigned(web.key, web.ingress_ips, "the eligible nodes changed", cause, "a")
-    return explain_takeover(change, "b", planned, availability, members)
+    return explain_takeover(change, "b", planned, availability)
 
 
 @pytest.mark.parametrize(
     ("cause", "facts", "why"),
     [
         ("owner_failed", {}, "no answer from a"),
+        ("no_speaker", {}, "a: its speaker is not reachable"),
         ("no_candidate", {"pods": "b"}, "a: externalTrafficPolicy is Local"),
         ("unhealthy", {"availability": Availability({"a"}, {"a": {ALL_BUT}})}, "a: none of its interfaces"),
         ("unhealthy", {}, "a: it has failed a health check"),
@@ -56,8 +57,3 @@ def test_a_takeover_has_the_cause_that_the_data_plane_has_reported(cause, facts,
     event = report_change(change, service("web"), "b", bool)
     assert why in event.message
     assert event.facts.get("crier.dev/cause", "") == cause
-
-
-def test_a_boot_is_no_failover() -> None:
-    change = explain("owner_failed", members="b")
-    assert (change.cause, change.why) == ("no_speaker", "a: its speaker is not reachable")

@@ -46,6 +46,15 @@ def test_failed_tests_explain_a_move_better_than_the_end_of_a_stand_in():
     assert node.vip.phase.cause == MoveCause.FAILED_TESTS
 
 
+def test_a_boot_is_no_failover():
+    node = Node("b")
+    node.speakers = {name: abilities for name, abilities in node.speakers.items() if name != "a"}
+    show(node, "bcd")
+    node.set_candidates("abcd", placed_on="a")
+    node.wait(5)
+    assert node.vip.phase.cause == MoveCause.NO_SPEAKER
+
+
 def test_a_new_vip_has_not_moved():
     node = Node("a")
     node.set_candidates("abcd")
@@ -54,7 +63,7 @@ def test_a_new_vip_has_not_moved():
 
 def test_a_cancelled_handover_keeps_the_cause_of_the_last_move():
     node = settled_speaker("b")
-    node.set_reachable("bcd")
+    show(node, "bcd")
     assert actions(node.set_candidates("cbd")) == handover_to("c")
     assert actions(node.set_candidates("bcd")) == [STARTS]
     assert node.vip.phase.cause == MoveCause.OWNER_FAILED
