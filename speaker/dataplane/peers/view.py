@@ -254,8 +254,11 @@ class Peers:
 
     def _read(self, name: str) -> Node | None:
         """Store a member as gossip knows it.  Return it if it has changed."""
-        node = self._look_up(name)
-        if node is not None and node == self._members.get(name):
+        node, known = self._look_up(name), self._members.get(name)
+        if node is None and known is not None and name != self._me and name not in self._gone:
+            # Gossip removes only dead members.  This process has missed the death, for example in a pause.
+            node = replace(known, state=State.DEAD, reachable=False)
+        if node is not None and node == known:
             return None
         set_or_remove(self._members, name, node)
         if name == self._me:

@@ -195,3 +195,12 @@ def test_news_of_a_lost_interface_just_after_a_nodes_return_is_no_second_failure
     a.power_off("b")
     a.gossip("b")
     assert not a.gossip("b", unable=(VLAN,)).flapping
+
+
+def test_a_speaker_that_dies_and_is_removed_between_two_views_no_longer_counts_as_running():
+    a = Viewer()
+    a.silence("b")
+    a.peers.mark_member_changed("b")
+    a.remove("b")
+    assert a.run(1.0).reachable == {"a", "c"}
+    assert "b" not in a.peers.refresh(a.now).members
