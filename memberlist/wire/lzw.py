@@ -123,15 +123,11 @@ def _pack(codes: list[int]) -> Steps[bytes]:
     return bytes(output)
 
 
-def decompress(data: bytes, limit: int) -> bytes:
+def decompress_in_steps(data: bytes, limit: int) -> Steps[bytes]:  # noqa: C901 - a call for each code is slow
     """Decompress the data up to the end code.
 
     Raises DecodeError if the data is invalid, or if the result is longer than `limit` bytes.
     """
-    return finish(decompress_in_steps(data, limit))
-
-
-def decompress_in_steps(data: bytes, limit: int) -> Steps[bytes]:  # noqa: C901 - a call for each code is slow
     output: list[bytes] = []
     size = 0
     table: list[bytes] = [*_LITERALS, b"", b""]  # the empty entries are the clear code and the end code

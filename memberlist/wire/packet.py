@@ -90,11 +90,6 @@ class Wire:
         object.__setattr__(self, "label_octets", label_bytes)
 
     @property
-    def encrypting(self) -> bool:
-        """True if sent packets are encrypted."""
-        return bool(self.keyring) and self.verify_outgoing
-
-    @property
     def encryption_overhead(self) -> int:
         """Greatest number of bytes that encryption adds to a datagram.  0 without keys."""
         return OVERHEAD[self.encryption_version] if self.keyring else 0
@@ -312,12 +307,8 @@ def parts_of(data: bytes) -> tuple[list[bytes], int]:
     return parts, count - len(parts)
 
 
-def deflate(data: bytes) -> bytes:
-    """Return a compressed message that contains the data.  It can be longer than the data."""
-    return finish(deflate_in_steps(data))
-
-
 def deflate_in_steps(data: bytes) -> Steps[bytes]:
+    """Return a compressed message that contains the data.  It can be longer than the data."""
     return _framed((yield from lzw.compress_in_steps(data)))
 
 

@@ -24,8 +24,9 @@ from memberlist.errors import DecodeError
 from memberlist.wire import codec, lzw
 from memberlist.wire.gomsgpack import StructCodec, measure
 from memberlist.wire.keyring import Keyring
-from memberlist.wire.packet import Wire, deflate
+from memberlist.wire.packet import Wire
 from memberlist.wire.stream import Reader
+from tests.memberlist.compression import decompress, deflate
 from tests.memberlist.wire.samples import encode_plain
 from tests.tools.fuzzing import Fuzzer, Target
 
@@ -61,8 +62,8 @@ def one_object(data: bytes) -> Hashable:
 
 
 def lzw_text(data: bytes) -> Hashable:
-    text = lzw.decompress(data, 1 << 16)
-    assert lzw.decompress(lzw.compress(text), 1 << 16) == text
+    text = decompress(data, 1 << 16)
+    assert decompress(lzw.compress(text), 1 << 16) == text
     return len(text).bit_length()
 
 

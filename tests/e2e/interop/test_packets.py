@@ -69,4 +69,4 @@ def captured(cluster: Cluster) -> Iterator[bytes]:
 
 def nonce_of(datagram: bytes, packets: Packets) -> bytes:
     start = len(packets.label_header) + 1  # one byte has the version of the encryption
-    return datagram[start : start + NONCE_SIZE] if packets.encrypting else b""
+    return datagram[start : start + NONCE_SIZE] if packets.keyring and packets.verify_outgoing else b""

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from memberlist.errors import DecodeError
 from memberlist.wire import lzw
+from tests.memberlist.compression import decompress
 from tests.memberlist.wire.lzw_codes import pack
 
 LIMIT = 1 << 22  # the most bytes that `decompress` may return
@@ -67,7 +68,7 @@ TEXTS = st.binary(max_size=2000) | st.builds(
 
 @given(TEXTS)
 def test_decompress_reverses_compress(text: bytes) -> None:
-    assert lzw.decompress(lzw.compress(text), LIMIT) == text
+    assert decompress(lzw.compress(text), LIMIT) == text
 
 
 @given(TEXTS)
@@ -86,29 +87,29 @@ def test_the_end_may_fall_anywhere(size: int) -> None:
     for text in (all_pairs_differ[:size], noise(size, size), bytes(size)):
         deflated = lzw.compress(text)
         assert deflated == pack(codes_of(text))
-        assert lzw.decompress(deflated, LIMIT) == text
+        assert decompress(deflated, LIMIT) == text
         assert lzw.compress_below(len(deflated) + 1, text) == deflated
         assert lzw.compress_below(len(deflated), text) is None
 
 
 def test_long_runs_of_one_byte_are_restored() -> None:
     for size in (1, 2, 3, 1000, 200_000):
-        assert lzw.decompress(lzw.compress(bytes(size)), LIMIT) == bytes(size)
+        assert decompress(lzw.compress(bytes(size)), LIMIT) == bytes(size)
 
 
 def test_empty_data_is_a_clear_code_and_an_end_code() -> None:
     assert lzw.compress(b"") == bytes.fromhex("000302")
-    assert lzw.decompress(bytes.fromhex("000302"), LIMIT) == b""
+    assert decompress(bytes.fromhex("000302"), LIMIT) == b""
 
 
 def test_bytes_after_the_end_are_ignored() -> None:
-    assert lzw.decompress(lzw.compress(b"hello") + b"more", LIMIT) == b"hello"
+    assert decompress(lzw.compress(b"hello") + b"more", LIMIT) == b"hello"
 
 
 def test_clear_codes_at_the_start_are_optional() -> None:
     codes = [(ord("a"), 9), (ord("b"), 9), (257, 9)]
-    assert lzw.decompress(pack(codes), LIMIT) == b"ab"
-    assert lzw.decompress(pack([(256, 9)] * 3 + codes), LIMIT) == b"ab"
+    assert decompress(pack(codes), LIMIT) == b"ab"
+    assert decompress(pack([(256, 9)] * 3 + codes), LIMIT) == b"ab"
 
 
 def test_a_full_table_without_a_clear_stays_as_it_is() -> None:
@@ -120,7 +121,7 @@ def test_a_full_table_without_a_clear_stays_as_it_is() -> None:
         highest = min(highest + 1, 4096)
         width = min(12, highest.bit_length())
     codes.append((257, width))
-    assert lzw.decompress(pack(codes), LIMIT) == text
+    assert decompress(pack(codes), LIMIT) == text
 
 
 @pytest.mark.parametrize(
@@ -136,12 +137,12 @@ def test_a_full_table_without_a_clear_stays_as_it_is() -> None:
 )
 def test_invalid_streams_are_refused(data: bytes) -> None:
     with pytest.raises(DecodeError):
-        lzw.decompress(data, LIMIT)
+        decompress(data, LIMIT)
 
 
 def test_decompression_stops_at_the_limit() -> None:
     bomb = lzw.compress(bytes(1_000_000))
     assert len(bomb) < 2500
-    assert len(lzw.decompress(bomb, 1_000_000)) == 1_000_000
+    assert len(decompress(bomb, 1_000_000)) == 1_000_000
     with pytest.raises(DecodeError, match="more than 999999"):
-        lzw.decompress(bomb, 999_999)
+        decompress(bomb, 999_999)

@@ -26,7 +26,8 @@ from memberlist.errors import ConfigError, DecodeError
 from memberlist.wire import codec, lzw, packet
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.messages import Ack, Nack, PacketMessage, User
-from memberlist.wire.packet import MAX_COMMANDS, MAX_DEPTH, MAX_INFLATED, MAX_PARTS, Wire, deflate
+from memberlist.wire.packet import MAX_COMMANDS, MAX_DEPTH, MAX_INFLATED, MAX_PARTS, Wire
+from tests.memberlist.compression import deflate
 from tests.memberlist.messages import PACKET_MESSAGES
 from tests.memberlist.wire.samples import ENCRYPTION_STEPS, NACK, NONCE, WIRES, make_keyring
 
@@ -42,7 +43,10 @@ def test_open_returns_the_sealed_messages(messages: list[PacketMessage], wire: W
     opened = wire.examine(sealed)
     assert (opened.messages, opened.problems) == (messages, [])
     assert wire.open(sealed) == messages
-    assert ("label" in opened.layers, "encrypt" in opened.layers) == (wire.label != "", wire.encrypting)
+    assert ("label" in opened.layers, "encrypt" in opened.layers) == (
+        wire.label != "",
+        bool(wire.keyring) and wire.verify_outgoing,
+    )
     assert ("crc" in opened.layers, "compound" in opened.layers) == (crc, len(messages) > 1)
 
 
@@ -145,9 +149,9 @@ def test_keys_change_while_the_wire_is_in_use() -> None:
     keys = Keyring()
     wire = Wire(keys)
     assert wire.seal([NACK], crc=False, nonce=b"") == NACK
-    before = wire.encrypting
+
     keys.add(bytes(16))  # the first key encrypts until `use` chooses another; all keys decrypt
-    assert (before, wire.encrypting) == (False, True)
+
     sealed = wire.seal([NACK], crc=False, nonce=NONCE)
     assert len(sealed) == len(NACK) + wire.encryption_overhead
     keys.add(bytes(32))

@@ -28,8 +28,9 @@ from memberlist.errors import DecodeError
 from memberlist.wire import codec, lzw
 from memberlist.wire.gomsgpack import MAX_BODY, MAX_ELEMENTS
 from memberlist.wire.messages import Ack, Error, Ping, PushNodeState, PushPull, StreamMessage, User
-from memberlist.wire.packet import Wire, deflate
+from memberlist.wire.packet import Wire
 from memberlist.wire.stream import MAX_ENCRYPTED, MAX_TEXT, Reader, Refused, encode
+from tests.memberlist.compression import decompress, deflate
 from tests.memberlist.messages import STREAM_MESSAGES
 from tests.memberlist.wire.lzw_codes import pack as pack_codes
 from tests.memberlist.wire.samples import ENCRYPTION_STEPS, NONCE, WIRES, encode_plain, make_keyring
@@ -365,7 +366,7 @@ def test_user_messages_errors_and_pings_have_the_format_of_go() -> None:
     assert read(ERROR + packed(Error="too bad")) == Error("too bad")
     ping = Ping(8, "node-b", bytes((127, 0, 0, 11)), 17100, "node-a")
     assert read(encode_plain(ping)) == ping
-    assert lzw.decompress(lzw.compress(user), 100) == user
+    assert decompress(lzw.compress(user), 100) == user
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,7 @@ from memberlist.wire import codec, packet, stream
 from memberlist.wire.gomsgpack import StructCodec
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.packet import Wire
+from tests.memberlist.compression import deflate
 from tests.memberlist.wire.samples import encode_plain
 from tests.memberlist.wire.vectors import PACKETS, STREAMS, VECTORS, Vector, inner_messages, name_of
 
@@ -131,7 +132,7 @@ def test_compressed_messages_are_decoded_and_encoded_as_recorded(vector: Vector)
         assert hashlib.sha256(text).hexdigest() == stated.removeprefix("sha256:")
     else:
         assert text.hex() == stated
-    assert packet.deflate(text) == data
+    assert deflate(text) == data
 
 
 @pytest.mark.parametrize("vector", PAYLOADS, ids=name_of)

@@ -1,0 +1,14 @@
+"""Compresses and decompresses at once.  The library does that in steps, so that other tasks can run."""
+
+from memberlist.wire.lzw import decompress_in_steps
+from memberlist.wire.packet import deflate_in_steps
+from memberlist.wire.steps import finish
+
+
+def deflate(data: bytes) -> bytes:
+    """Return a compressed message that contains the data."""
+    return finish(deflate_in_steps(data))
+
+
+def decompress(data: bytes, limit: int) -> bytes:
+    return finish(decompress_in_steps(data, limit))
