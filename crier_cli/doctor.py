@@ -18,6 +18,7 @@ from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
 from crier.diagnosis.checks.nodes import report_pod_failover_off
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
+from crier.diagnosis.message import Message
 from crier.diagnosis.scales import State
 from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import VIEWER
@@ -86,7 +87,7 @@ class Check:
     """Name of the check.  A check with several findings appears several times."""
     state: State
     """The result.  `fail` makes the exit status 1."""
-    text: str
+    text: Message
     """What was found."""
     advice: str = ""
     """What to do; "" if nothing needs to be done."""
@@ -100,7 +101,7 @@ class Check:
     @classmethod
     def from_finding(cls, finding: Finding) -> Check:
         fix = finding.remedy
-        return cls(finding.check, finding.state, str(finding), str(fix), fix.command, finding.shown_grade)
+        return cls(finding.check, finding.state, finding.message, str(fix), fix.command, finding.shown_grade)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +132,7 @@ async def show(command: Command) -> Exit:
 
 def print_checks(command: Command, report: Report) -> None:
     """Print what is wrong with its remedy, then the other checks, and how many there are in each state."""
-    findings: dict[tuple[State, str, Remedy], list[str]] = {}
+    findings: dict[tuple[State, Message, Remedy], list[str]] = {}
     table = Table("", "CHECK", "FINDING")
     for check in sorted(report.checks, key=lambda check: ORDER.index(check.state)):
         if check.state in ("fail", "warn"):
@@ -141,7 +142,7 @@ def print_checks(command: Command, report: Report) -> None:
             is_note = check.state == "ok" and check.grade  # it has found something that needs no action
             table.add_row(tables.colour_state("note" if is_note else check.state), check.name, check.text)
     for (state, text, advice), names in findings.items():
-        command.out.print_finding(tables.colour_state(state), f"{', '.join(names)}: {text}", advice)
+        command.out.print_finding(tables.colour_state(state), text.with_heading(", ".join(names)), advice)
     if findings:
         command.say()
     if table.rows:

@@ -76,7 +76,7 @@ def _render_problems(command: Command, summary: Overview, *, everything: bool) -
 def _render_findings(command: Command, title: str, findings: Sequence[Problem]) -> None:
     command.say(Styled(title, "bold"))
     for finding in findings:
-        command.out.print_finding(tables.colour_state(finding.severity), str(finding), finding.fix)
+        command.out.print_finding(tables.colour_state(finding.severity), finding.message, finding.fix)
     command.say()
 
 

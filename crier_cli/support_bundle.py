@@ -22,6 +22,7 @@ from typing import Any, Final
 import msgspec
 import trio
 
+from crier.diagnosis.message import to_json_type
 from crier.diagnosis.overview import overview
 from crier.inspect.objects import ProgramPod
 from crier.inspect.reader import POD_SELECTORS, SOURCES, ReadOptions
@@ -219,10 +220,13 @@ def write(target: Path, name: str, files: dict[str, bytes], at: float) -> None:
 
 def _encode(document: Any) -> bytes:
     """Return a document as JSON, without secrets."""
-    # msgspec calls `enc_hook` for the one type that it does not know: the list of nodes that may announce an
-    # address.  With 1,000 nodes and 10,000 addresses, these lists would be huge, so long ones are left out.
-    plain = msgspec.to_builtins(document, enc_hook=lambda nodes: tuple(nodes) if len(nodes) <= 16 else ())
+    plain = msgspec.to_builtins(document, enc_hook=_convert_unknown_type)
     return json.dumps(redact(plain), indent=1).encode() + b"\n"
+
+
+def _convert_unknown_type(value: Any) -> object:
+    """Convert a value, but leave out a long list of nodes: with 10,000 addresses, they would be huge."""
+    return to_json_type(value) if isinstance(value, str) or len(value) <= 16 else ()
 
 
 def _readme(at: float, gaps: dict[str, str]) -> str:

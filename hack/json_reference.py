@@ -16,6 +16,7 @@ from itertools import pairwise
 from types import NoneType, UnionType
 from typing import Final, Literal, Union, get_args, get_origin, get_type_hints
 
+from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview
 from crier_cli import doctor, rebalance, simulate, undrain
 from crier_cli.check import command as check
@@ -50,7 +51,7 @@ DOCUMENTS: Final[Mapping[str, tuple[str, type]]] = {
 
 
 SCALARS: Final[Mapping[object, str]] = {
-    str: "string", int: "integer", float: "number", bool: "boolean", NoneType: "null",
+    str: "string", Message: "string", int: "integer", float: "number", bool: "boolean", NoneType: "null",
 }  # fmt: skip
 
 

@@ -5,7 +5,7 @@ The way from this evidence to words:
 
   observer.py   sorts the speakers' reports by VIP
   checks/       explains each fault, as a `Finding` (`finding.py`): what is wrong, how sure, and the remedy
-  diagnose.py   runs all checks, and links effects to their causes
+  diagnose.py   runs all checks; `causes.py` links effects to their causes
   overview.py   makes the summary that `crier status` and the status page show
   scales.py     defines severity, grade, health and verdict, and how they follow from each other
 """

@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from bgp_lite.errors import Explanation
-from crier.diagnosis.legacy_messages import read_session_error
 from crier.diagnosis.observations import RouteFault
 from crier.diagnosis.obstacles import Fix
 from crier.inspect.cluster import ClusterState
@@ -18,7 +16,6 @@ from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.bgppeer import read_bgp_peers
 from crier.kube.model.states import ServiceBgpStatus
 from crier.ops.remedies import Remedy, kubectl_edit_command
-from crier.ops.text import short_list
 
 ESTABLISHED: Final = "Established"
 
@@ -47,21 +44,12 @@ def merge_peers(planned: Iterable[PeersByNode]) -> dict[str, tuple[str, ...]]:
 def session_problem(session: SpeakerBgpSession) -> str:
     """Return why a session does not carry all its routes; "" if it does."""
     if session.state != ESTABLISHED:
-        return f"the session with {session.peer} is {session.state}"
+        return f"the session with {session.peer} is down, in state {session.state}"
     # `withheld` lists the IP versions whose routes the peer does not get.  `sent` and `wanted` count
     # prefixes.
     if session.withheld or session.sent < session.wanted:
         return f"the session with {session.peer} does not carry all routes"
     return ""
-
-
-def describe_session_problem(problem: str, error: Explanation, *addresses: str) -> str:
-    """Join a session's problem and the speaker's explanation into one text.
-
-    The explanation can have the placeholder `{local}`.  It is replaced by `addresses`, the local addresses of
-    all nodes with this problem.
-    """
-    return ": ".join(filter(None, (problem, error.problem))).replace("{local}", short_list(addresses))
 
 
 def _carries(session: SpeakerBgpSession, version: int) -> bool:
@@ -127,8 +115,4 @@ class RouteReceivers:
         session = sessions.get(peer)
         if session is None:
             return f"there is no session with {peer}"
-        if _carries(session, version):
-            return ""
-        # Older speakers report the error only as one text, which must be parsed.
-        error = session.error or read_session_error(session.last_error)
-        return describe_session_problem(session_problem(session), error, error.local)
+        return "" if _carries(session, version) else session_problem(session)

@@ -3,7 +3,7 @@
 The checks in `checks/` yield findings, and the subcommands of `crier` and the status page print them.  One
 fault often gives several findings.  If node-1 is down, one check reports just that, with
 `explains=NO_ARP_REPLY`.  Another one reports that no host replies for 192.0.2.10, with `symptom=NO_ARP_REPLY`
-and node-1 among its `suspects`.  `diagnose.py` matches these fields, and marks the second finding as an
+and node-1 among its `suspects`.  `causes.py` matches these fields, and marks the second finding as an
 effect of the first.
 """
 
@@ -14,6 +14,7 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import Flag, auto
 from typing import Literal, NamedTuple, TypeAlias
 
+from crier.diagnosis.message import Message
 from crier.diagnosis.scales import STATE_OF_SEVERITY, Grade, Severity, State
 from crier.ops.remedies import Remedy
 from crier.ops.text import short_list
@@ -60,6 +61,10 @@ class Symptom(Flag):
     """The node with a VIP cannot connect to the Service's pods."""
     CLIENTS_FAIL = auto()
     """Clients fail although the nodes' own tests succeed."""
+    NO_FORWARDING = auto()
+    """The speakers' test connections to VIPs fail through one node, and work through others."""
+    POD_SILENT = auto()
+    """One of Crier's pods does not reply to the API server."""
     REFUSED = auto()
     """A connection to a VIP or to a pod is refused.  No fault that only loses packets explains that."""
     CUT_OFF = auto()
@@ -78,6 +83,7 @@ class Finding:
     severity: Severity
     """`error`, `warning`, `hint` (could be better), `note` (needs no action), `ok` or `skipped`."""
     text: str
+    """One short sentence that says what does not work.  Put the rest into `evidence` and `causes`."""
     remedy: Remedy = Remedy()
     subjects: tuple[Subject, ...] = ()
     """Everything that the finding concerns, even if the text names only the first few."""
@@ -90,20 +96,18 @@ class Finding:
     """The heading that is printed before the text, such as `node-1, node-2`."""
     evidence: str = ""
     """Further observations."""
-    tested_from: tuple[str, ...] = ()
-    """The hosts that have observed the symptom, unless the text names them."""
-    ruled_out: tuple[str, ...] = ()
-    """The usual causes of the symptom that an observation excludes."""
     causes: tuple[str, ...] = ()
-    """The usual causes of the symptom that are not ruled out.  Only for the grade `possible`."""
+    """The usual causes of the symptom that no observation excludes, the likeliest first.  Only for the grade
+    `possible`.
+    """
     check: str = ""
     """The name of the check, as `crier doctor` prints it.  Scripts use it, so it never changes."""
     symptom: Symptom = Symptom.NONE
     """What was observed, if another finding may know the cause."""
     suspects: tuple[Subject, ...] = ()
     """Where the cause of the symptom can be, besides the subjects.  Each of them needs a cause."""
-    common_suspect: Subject | None = None
-    """The node between which and each of the `suspects` the symptom appears.  A cause there is enough."""
+    main_suspects: tuple[Subject, ...] = ()
+    """The nodes of which one with a fault is enough, such as the one that has tested all `suspects`."""
     explains: Symptom = Symptom.NONE
     """The symptoms that this fault causes at its subjects."""
     scope: frozenset[str] | None = None
@@ -113,28 +117,27 @@ class Finding:
     assumes_kube_proxy: bool = False
     """True if it follows only from kube-proxy's rules, so that working connections disprove it."""
     is_effect: bool = False
-    """True if another finding has the cause."""
+    """True if another finding has the cause, or says the same."""
+    cause: Finding | None = field(default=None, compare=False)
+    """The finding with the first cause, once `causes.py` has found it."""
     remedies: Mapping[Subject, Remedy] = field(default_factory=dict, compare=False)
     """After `merge_findings`: the remedy for each subject.  `remedy` is that of the first subject."""
 
     def __str__(self) -> str:
-        return f"{self.about}: {self.details}" if self.about else self.details
+        return str(self.message)
 
     @property
-    def details(self) -> str:
-        return "; ".join(filter(None, (self.text, self.background)))
+    def message(self) -> Message:
+        details = [self.evidence]
+        if self.cause:
+            link = "perhaps related" if self.cause.grade == "possible" else "the cause"
+            details.append(f"{link}: {self.cause.message.summary}")
+        return Message(self.text, details, self.causes).with_heading(self.about)
 
     @property
-    def background(self) -> str:
-        """The evidence, the testing hosts and the possible causes, as one text."""
-        parts = [self.evidence] if self.evidence else []
-        if self.tested_from:
-            parts.append(f"tested from {short_list(self.tested_from)}")
-        if self.ruled_out:
-            parts.append(f"ruled out: {', '.join(self.ruled_out)}")
-        if self.causes:
-            parts.append(f"possible causes: {', or '.join(self.causes)}")
-        return "; ".join(parts)
+    def places(self) -> tuple[Subject, ...]:
+        """Everywhere that the cause can be."""
+        return (*self.main_suspects, *self.suspects, *self.subjects)
 
     @property
     def shown_grade(self) -> Grade | Literal[""]:
@@ -151,10 +154,14 @@ class Finding:
         return STATE_OF_SEVERITY[self.severity]
 
     def can_explain(self, effect: Finding) -> bool:
-        """Return whether this fault causes the symptom of `effect`, at all its VIPs and ports."""
+        """Return whether this fault causes the symptom of `effect`, at all its VIPs and ports.
+
+        Of two findings that would explain each other, neither does.
+        """
+        if not self.explains & effect.symptom or self.symptom & effect.explains:
+            return False
         covers_vips = self.scope is None or self.scope.issuperset(effect.scope or ())
-        covers_ports = self.ports is None or self.ports.issuperset(effect.ports or ())
-        return bool(self.explains & effect.symptom) and covers_vips and covers_ports
+        return covers_vips and (self.ports is None or self.ports.issuperset(effect.ports or ()))
 
     def with_remedy_for(self, subjects: Container[Subject]) -> Finding:
         """Return a merged finding with the remedy for the first of its subjects that is in `subjects`."""

@@ -26,6 +26,8 @@ from crier.kube.model.node import EXCLUDE_LABEL
 from crier.kube.model.states import ERROR
 from crier.ops.remedies import Remedy
 
+LIKELY_CAUSE: Final = ". Likely cause: "
+"""Separates what was observed from its cause, in the explanation of a failed BGP session."""
 _COMMAND: Final = re.compile(r"(?:^|: )((?:crictl|crier|echo|ip|kubectl|sysctl|timedatectl) .+)$")
 """Finds the shell command at the end of a remedy."""
 _ANNOUNCING: Final = re.compile(r'announcing from node "([^"]{1,253})" with protocol "([a-z0-9]{1,16})"')
@@ -79,7 +81,7 @@ def read_session_error(error: str, addresses: Iterable[str] = ()) -> Explanation
     # These words in the remedy show that a setting on the speaker's side can be wrong.
     concerns_local_settings = bool(re.search(r"\b(here|address)\b", remedy))
     # A likely cause is a guess, unless the router itself has sent the error.
-    is_guess = ". Likely cause: " in problem and not problem.startswith("the router sent")
+    is_guess = LIKELY_CAUSE in problem and not problem.startswith("the router sent")
     return Explanation(problem, remedy, concerns_local_settings, local, is_guess)
 
 

@@ -134,7 +134,7 @@ class Observations:
         if self.announced_by or not self.route_faults:
             return ""
         node, fault = min(self.route_faults.items())
-        return f"no router has its route; {node}: {fault.text}"
+        return f"no router has its route ({node}: {fault.text})"
 
     @property
     def nodes_with_anomaly(self) -> list[str]:

@@ -9,6 +9,7 @@ fields may be added, but no field may be removed or get another meaning.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -24,6 +25,7 @@ from crier.diagnosis.lines import (
     controller_line,
     count_versions,
 )
+from crier.diagnosis.message import Message
 from crier.diagnosis.scales import STATUS_OF_SEVERITY, StatusSeverity
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
@@ -43,7 +45,7 @@ class Problem:
     """An `error` makes the exit status 1.  `info` is a hint, and no problem."""
     about: str
     """What is affected, such as nodes or an address; otherwise the check's name."""
-    text: str
+    text: Message
     """What is wrong, with the evidence."""
     remedy: str = ""
     """What to do; "" if nothing needs to be done."""
@@ -58,23 +60,11 @@ class Problem:
 
     @classmethod
     def from_finding(cls, finding: Finding) -> Problem:
-        """Convert a finding.
-
-        The text of a cause also says how many addresses or which Services it affects.
-        """
         addresses, remedy = finding.subject_names("Address"), finding.remedy
-        # `explains` is set on a finding that is the cause of other findings.  It has collected their
-        # addresses.
-        effect = f"; it affects {len(addresses)} addresses" if finding.explains and addresses[1:] else ""
-        # A finding about the controller has collected the Services that wait for an address.
-        if finding.subject_names("Program") and (
-            waiting_services := short_list(finding.subject_names("Service"))
-        ):
-            effect = f"; no address for {waiting_services}"
         return cls(
             severity=STATUS_OF_SEVERITY[finding.severity],
             about=finding.about or finding.check,
-            text="; ".join(filter(None, (finding.text + effect, finding.background))),
+            text=Message(finding.text, (finding.evidence, *_list_effects(finding)), finding.causes),
             remedy=str(remedy),
             addresses=addresses,
             check=finding.check,
@@ -83,12 +73,27 @@ class Problem:
         )
 
     def __str__(self) -> str:
-        """Return the problem for people.  A heading that is only the check's name is left out."""
-        return self.text if self.about == self.check else f"{self.about}: {self.text}"
+        return str(self.message)
+
+    @property
+    def message(self) -> Message:
+        """The problem for people.  A heading that is only the check's name is left out."""
+        return self.text.with_heading("" if self.about == self.check else self.about)
 
     @property
     def fix(self) -> Remedy:
         return Remedy.from_json_fields(self.remedy, self.command)
+
+
+def _list_effects(cause: Finding) -> Iterator[str]:
+    """Yield what a cause affects.  It has collected the subjects of its effects, which are not shown."""
+    if cause.subject_names("Program"):
+        if cause.subject_names("Node"):
+            yield "the controller runs there, and does not answer"
+        if services := short_list(cause.subject_names("Service")):
+            yield f"it affects {services}" if cause.subject_names("Node") else f"no address for {services}"
+    if cause.explains and len(addresses := cause.subject_names("Address")) > 1:
+        yield f"it affects {len(addresses)} addresses"
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +129,9 @@ class Overview:
 
     @property
     def untested_warning(self) -> str:
-        """A sentence about what no check can show if only BGP announces a VIP; otherwise ""."""
+        """A sentence about what no check can show, for VIPs that are not in layer 2; otherwise ""."""
+        if any(vip.is_announced_elsewhere for vip in self.vips):
+            return "Not tested: the addresses that another program announces."
         is_routed = any(vip.is_bgp_only for vip in self.vips)
         return "Not tested: whether the routers accept the routes." if is_routed else ""
 

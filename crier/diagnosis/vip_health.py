@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects
+from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.scales import SEVERITY_OF_HEALTH, Health
 from crier.ops.remedies import Remedy
 
@@ -59,4 +59,5 @@ def symptom_between(
     node: str, peers: Iterable[str], text: str, next_step: Remedy, symptom: Symptom
 ) -> Finding:
     """Return a `symptom_finding` that is explained by a fault of `node`, or by faults of all its `peers`."""
-    return replace(symptom_finding(text, next_step, symptom, *peers), common_suspect=Subject("Node", node))
+    finding = symptom_finding(text, next_step, symptom, *peers)
+    return replace(finding, main_suspects=make_subjects("Node", node))

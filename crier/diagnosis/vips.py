@@ -15,12 +15,15 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from crier.diagnosis.finding import Finding
+from crier.diagnosis.message import Message
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.scales import Health
 from crier.diagnosis.vip_health import VipHealth
 
 NODE_PROTOCOL: Final = "node"
 """In `VipLine.protocols`: the address is a node's own, so that its kernel replies to ARP and NDP."""
+OTHER_PROTOCOL: Final = "other"
+"""In `VipLine.protocols`: another program announces the address."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +45,8 @@ class Cause:
 
     @classmethod
     def from_finding(cls, finding: Finding) -> Cause:
-        remedy = str(finding.remedy)
-        return cls(finding.about, finding.text, remedy, finding.check, finding.background, finding.grade)
+        detail = str(Message("", [finding.evidence], finding.causes))
+        return cls(finding.about, finding.text, str(finding.remedy), finding.check, detail, finding.grade)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +60,9 @@ class VipLine:
     pool: str
     """Name of its IPAddressPool; "" if it is in none."""
     protocols: tuple[str, ...]
-    """The protocols that announce the VIP now: `layer2`, `bgp` or both; `node` for a node's own address."""
+    """The protocols that announce the VIP now: `layer2`, `bgp` or both; `node` for a node's own address;
+    `other` if another program announces it.
+    """
     owner: str
     """The node that should get the packets in layer 2; "" if there is none."""
     answering: tuple[str, ...]
@@ -89,6 +94,10 @@ class VipLine:
     def is_node_address(self) -> bool:
         """True for a node's own address, which no speaker announces, and which cannot move."""
         return NODE_PROTOCOL in self.protocols
+
+    @property
+    def is_announced_elsewhere(self) -> bool:
+        return OTHER_PROTOCOL in self.protocols
 
     @property
     def is_bgp_only(self) -> bool:

@@ -280,6 +280,14 @@ class ClusterState:
                 reports[name][reachable_state] += omitted_by
         return reports
 
+    def may_be_announced_elsewhere(self, pool: str) -> bool:
+        """Return whether a pool's annotation says that Crier need not announce its addresses."""
+        return pool in self.pools and not self.pools[pool].alerts_unannounced
+
+    @property
+    def needs_speakers(self) -> bool:
+        return not (self.pools and all(map(self.may_be_announced_elsewhere, self.pools)))
+
     def speaker_flag(self, name: str) -> str:
         """Return the value of a flag of the speakers; "" if it is not set.  All have the same flags."""
         return self.speakers[0].pod.flag_value(name) if self.speakers else ""

@@ -89,8 +89,8 @@ class PodClient:
         """Time at which a new token must be requested, on trio's clock."""
         self._token_lock = trio.Lock()
         self._limiter = trio.CapacityLimiter(MAX_AT_ONCE)
-        self._pending: dict[object, tuple[str, float]] = {}
-        """The name of the pod and the start time of each request in flight."""
+        self._pending: dict[trio.CancelScope, tuple[ProgramPod, float]] = {}
+        """The pod and the start time of each request in flight."""
         self._pool = urllib3.PoolManager(
             num_pools=4 * MAX_AT_ONCE,
             cert_reqs="CERT_NONE",
@@ -103,7 +103,13 @@ class PodClient:
 
     def pending_since(self, since: float) -> set[str]:
         """Return the pods that have not responded to a request sent before `since` (trio's clock)."""
-        return {name for name, sent_at in self._pending.values() if sent_at <= since}
+        return {pod.name for pod, sent_at in self._pending.values() if sent_at <= since}
+
+    def give_up_soon(self, is_hopeless: Callable[[ProgramPod], bool]) -> None:
+        """Wait only a fifth of the timeout longer for the requests in flight to some pods."""
+        for scope, (pod, _) in self._pending.items():
+            if is_hopeless(pod):
+                scope.deadline = min(scope.deadline, trio.current_time() + self.timeout / 5)
 
     async def fetch(self, pod: ProgramPod, path: str, document_type: type[T], timeout: float = math.inf) -> T:
         """Fetch the document `path` from a pod and decode it.  Raises Unreachable.
@@ -123,14 +129,12 @@ class PodClient:
         token_header = PROXIED_TOKEN if self._via is Via.PROXY else "Authorization"
         headers[token_header] = f"Bearer {await self._get_token()}"
         get = self._through_proxy if self._via is Via.PROXY else self._directly
-        request_id = object()
-        self._pending[request_id] = pod.name, trio.current_time()
+        sent_at, scope = trio.current_time(), trio.move_on_after(timeout)
+        self._pending[scope] = pod, sent_at
         try:
-            with trio.fail_after(timeout):
-                data = await get(pod, port, path, headers, timeout)
-            return speaker_documents.decode(data, document_type)
-        except trio.TooSlowError:
-            raise Unreachable(f"no answer within {timeout:g} s") from None
+            with scope:
+                return speaker_documents.decode(await get(pod, port, path, headers, timeout), document_type)
+            raise Unreachable(f"no answer within {round(scope.deadline - sent_at, 1):g} s")
         except ApiError as problem:
             reason = f"through the API server's proxy: {problem.message}"
             if isinstance(problem, NotFound):
@@ -139,7 +143,7 @@ class PodClient:
         except BadResponse as problem:
             raise Unreachable(str(problem)) from None
         finally:
-            del self._pending[request_id]
+            del self._pending[scope]
             self.on_progress()
 
     async def _through_proxy(

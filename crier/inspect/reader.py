@@ -334,6 +334,20 @@ class ClusterReader:
             await read_host()
         host = of_host.host and await self._retest_ports(pod, of_host.host, document)
         self._speakers[pod.name] = replace(of_host, document=document, why=why, host=host)
+        self._give_up_on_faulty_nodes(document, host)
+
+    def _give_up_on_faulty_nodes(self, status: SpeakerDocument, host: HostDocument | None) -> None:
+        """Shorten the wait for the pods whose silence a speaker's reports explain.
+
+        The controller needs its node to forward packets.  A speaker does not, as it has the node's network.
+        """
+        dead = {port.name for port in host.gossip if port.node_answers is False} if host else set()
+        not_forwarding = {test.node for test in status.failed_tests}
+        if host and host.sysctls.get("all", {}).get("forwarding") == 0:
+            not_forwarding.add(host.node)
+        self._pods.give_up_soon(
+            lambda pod: pod.node in dead or (pod.component == "controller" and pod.node in not_forwarding)
+        )
 
     async def _note_silent_speaker(self, pod: ProgramPod, error: str) -> None:
         if (newest := await self._reread_pod(pod)) is not None:

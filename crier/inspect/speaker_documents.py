@@ -36,6 +36,7 @@ from crier.ops.silences import RecentSilences
 MAX_DOCUMENT: Final = 16 * 1024 * 1024
 """Largest size of a document, in bytes."""
 CONNECTION_REFUSED: Final = "Connection refused"
+NO_ROUTE: Final = "Network is unreachable"
 """A speaker's text for ECONNREFUSED.  The reader's own system may have another one."""
 
 

@@ -64,7 +64,8 @@ def require_kinds(cluster: ClusterState, *plurals: str) -> None:
 def has_missing_data(cluster: ClusterState) -> bool:
     """Return True if a speaker did not respond or a resource could not be read."""
     has_silent_speaker = any(speaker.error or speaker.host_error for speaker in cluster.speakers)
-    return bool(cluster.read_errors) or not cluster.speakers or has_silent_speaker
+    lacks_speakers = cluster.needs_speakers and not cluster.speakers
+    return bool(cluster.read_errors) or lacks_speakers or has_silent_speaker
 
 
 def require_node(cluster: ClusterState, node: str) -> None:

@@ -22,6 +22,7 @@ from typing import Any, Final, NoReturn, TypeVar
 import msgspec
 import trio
 
+from crier.diagnosis.message import to_json_type
 from crier.inspect.pod_client import PodClient, Via
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, LoginFailed, NotFound, Unavailable
@@ -217,7 +218,7 @@ class Command:
 
 def build_document(kind: str, document: object) -> dict[str, Any]:
     """Return the fields of a dataclass, with `apiVersion` and `kind`."""
-    fields = msgspec.to_builtins(document, enc_hook=tuple)  # an unknown type must be iterable
+    fields = msgspec.to_builtins(document, enc_hook=to_json_type)
     return {"apiVersion": VERSION, "kind": kind, **fields}
 
 

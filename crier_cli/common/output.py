@@ -25,6 +25,7 @@ from rich.padding import Padding
 from rich.table import Table as RichTable
 from rich.text import Text
 
+from crier.diagnosis.message import Message
 from crier.ops.remedies import Remedy
 from crier.ops.text import escape_and_cut
 from crier_cli.common import progress
@@ -37,6 +38,7 @@ GAP: Final = 2
 """Number of spaces between two columns."""
 STATE_WIDTH: Final = 8
 """Width of a state such as "warning" before a finding."""
+MIN_TEXT_WIDTH: Final = 20
 MAX_TEXT: Final = 16384
 """Longest cell or line, in characters."""
 CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
@@ -139,23 +141,38 @@ class Output:
         is_wrapped = indent or (wrap and self._stream.isatty())
         self._render(Padding(line, (0, 0, 0, indent)) if indent else line, soft_wrap=not is_wrapped)
 
-    def print_finding(self, state: Styled, text: str, remedy: Remedy) -> None:
+    def print_finding(self, state: Styled, message: Message, remedy: Remedy) -> None:
         """Write what is wrong, and below it the remedy."""
-        grid = RichTable.grid(padding=(0, 1, 0, 0))
-        grid.add_column(width=STATE_WIDTH, no_wrap=True)
-        grid.add_column(overflow="fold")
-        grid.add_row(_text(state), _text(text))
-        self._render(grid)
+        self.print_message(message, Styled(f"{state.text:{STATE_WIDTH}} ", state.style))
         self.print_remedy(remedy, indent=STATE_WIDTH + 1)
+
+    def print_message(self, message: Message, *label: str | Styled, style: str = "") -> None:
+        """Write the summary of a message after a label, and below it a line for each detail and cause."""
+        start = Text.assemble(*map(_text, label))
+        indent = " " * start.cell_len
+        self._write_hanging(start, Styled(message.summary, style))
+        for detail in message.details:
+            self._write_hanging(Text(f"{indent}- "), detail)
+        if message.causes:
+            self.say(f"{indent}Possible causes:" if message.causes[1:] else f"{indent}Possible cause:")
+        for number, cause in enumerate(message.causes, 1):
+            self._write_hanging(Text(f"{indent}{number}. "), cause)
 
     def print_remedy(self, remedy: Remedy, *, indent: int = 0) -> None:
         """Write a remedy.  Its command is alone on a line that is never broken, so people can paste it."""
         words, command = remedy.words, remedy.command
         if words:
-            line = Text.assemble(("-> ", "bold"), _text(f"{words}:" if command else words))
-            self._render(Padding(line, (0, 0, 0, indent)))
+            self._write_hanging(Text(" " * indent + "-> ", "bold"), f"{words}:" if command else words)
         if command:
             self.say(Styled(" " * (indent + 3) + command, "bold"))
+
+    def _write_hanging(self, start: Text, body: str | Styled) -> None:
+        """Write `body` after `start`.  On a terminal, further lines begin below the body's first word."""
+        width = max((self.terminal_width or MAX_TEXT) - start.cell_len, MIN_TEXT_WIDTH)
+        for line in _text(body).wrap(self._console, width, overflow="fold"):
+            line.rstrip()
+            self._render(Text.assemble(start, line), soft_wrap=True)
+            start = Text(" " * start.cell_len)
 
     def print_table(self, table: Table) -> None:
         """Write a table and an empty line."""

@@ -11,5 +11,5 @@ This folder runs the tests, and puts the steps in order.  The explanation of eac
                       `dynamic_pools.py` and `egress.py`
   client_path.py      turns the results of the tests into steps, and into the table of `port_table.py`
   idle_ports.py       keeps the idle ports of a range from counting as faults
-  conclusion.py       words the verdict; `causes.py` chooses the fault that it names
+  conclusion.py       words the verdict
 """

@@ -151,18 +151,20 @@ class ClientPath:
         return self._rows.get((protocol, port)) or PortRow(self._vip.address, protocol, port)
 
     def _judge_own_tests(self) -> None:
-        """Enter the connections that the serving nodes have made to the VIP themselves."""
+        """Enter the connections that the serving nodes have made to the VIP, and the failed ones to pods."""
         outcomes = defaultdict[tuple[str, int], list[Outcome]](list)
         for speaker in self._cluster.speakers:
             for test in speaker.why.connections if speaker.why else ():
-                if test.is_to_pod or test.address != self._vip.address:
+                is_in_family = (":" in test.address) == (":" in self._vip.address)
+                if not (test.error and is_in_family if test.is_to_pod else test.address == self._vip.address):
                     continue
+                port = test.protocol, test.service_port or test.port
                 if test.error:
                     # Clients may work if a policy blocks only nodes, or a plugin replaces kube-proxy.
                     is_skipped = find_skip_reason(self._cluster, [self._admission], speaker.node, test)
-                    outcomes[test.protocol, test.port].append("inconclusive" if is_skipped else "fail")
+                    outcomes[port].append("inconclusive" if is_skipped else "fail")
                 elif test.protocol == "TCP":  # a datagram without an error shows nothing
-                    outcomes[test.protocol, test.port].append("ok")
+                    outcomes[port].append("ok")
         for key, port_outcomes in outcomes.items():
             self._rows[key] = replace(self._get_row(*key), serving_nodes=combine(port_outcomes))
 
@@ -287,9 +289,10 @@ class ClientPath:
         if local.location.obstacle:  # why this machine could send no test
             text = f"{THIS_MACHINE} has not tested it: {local.location.obstacle}"
             yield Finding("skipped", text, about=local.address, check=StepName.HERE)
-        yield from check_neighbor_entry(self._cluster, self._vip, local)
-        if local.answer is not None:
-            yield judge_replies(self._cluster, self._vip, local.answer, local.location)
+        if not self._vip.is_announced_elsewhere:
+            yield from check_neighbor_entry(self._cluster, self._vip, local)
+            if local.answer is not None:
+                yield judge_replies(self._cluster, self._vip, local.answer, local.location)
         if local.open_ports:
             ports = format_ranges(local.open_ports)
             yield step_finding(StepName.CLIENT, "ok", f"{local.address}: port {ports} answers {THIS_MACHINE}")

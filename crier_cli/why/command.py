@@ -26,7 +26,6 @@ from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster, require_kinds
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.progress import DIAGNOSIS, waiting_for
-from crier_cli.why.causes import drop_outweighed, find_cause
 from crier_cli.why.client_path import ClientPath, PortResults, TestsBySender, drop_disproved
 from crier_cli.why.conclusion import Results, conclude
 from crier_cli.why.egress import describe_senders, find_senders
@@ -39,7 +38,7 @@ from crier_cli.why.explanation import (
 from crier_cli.why.idle_ports import IdlePorts
 from crier_cli.why.local_probes import probe_from_this_machine
 from crier_cli.why.owner import list_past_moves
-from crier_cli.why.port_table import PortRow
+from crier_cli.why.port_table import PortRow, drop_outweighed
 from crier_cli.why.service_path import ServicePath
 from crier_cli.why.speaker_probes import check_service, connect_as_client, find_vips, list_serving_nodes
 
@@ -157,7 +156,7 @@ def explain(
     # If other hosts reach a port, a node's failure to connect to it itself becomes a `skipped` step.
     cluster, disproved = drop_disproved(cluster, service, tests, local)
     # `path` has the steps that the cluster's state shows, and the `findings` of `crier doctor` that concern
-    # the Service.  `find_cause` picks the finding that explains a failed step.
+    # the Service.  These can explain a failed step.
     path = ServicePath(cluster, service)
     client_steps, rows, replies = _judge_client_tests(path, service, tests, local, clients or {})
     rows = idle_ports.mark(rows)
@@ -166,14 +165,14 @@ def explain(
     senders = find_senders(cluster, service)  # the nodes that SNAT its pods to the VIP (egress)
     if {vip.protocols for vip in path.vips} != {(NODE_PROTOCOL,)}:  # a node's own address has no egress
         steps += describe_senders(cluster, service, senders, path.findings)
-    steps = [adapt_commands(step, cluster) for step in steps]
+    steps = path.link_to_causes(adapt_commands(step, cluster) for step in steps)
     conclusion = conclude(Results(path, steps, local, replies, rows, reaches_application))
     events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     return Explanation(
         service=service.key,
         addresses=path.addresses,
         owner=path.owner,
-        steps=tuple(Step.of(each, find_cause(each, path.findings)) for each in steps),
+        steps=tuple(map(Step.of, steps)),
         nodes=path.roles,
         vips=path.vips,
         answers=tuple(each.answer for each in local if each.answer),

@@ -6,12 +6,12 @@ the results of the test connections.  There are three kinds of first lines:
 - "It does not work: its selector app=web matches no running pod" names the most basic fault.
 - "It works" needs proof from a client for each port of each address: a SYN-ACK for the user's machine
   ("this machine"), or replies to real clients in a node's conntrack.  The line adds what that leaves open.
-- "Not confirmed: other nodes connect to it over the LAN, but no client has tested 192.0.2.10" says how far
-  the tests have got, if there is neither a fault nor that proof.
+- "Other nodes connect to it over the LAN, and no fault was found" says how far the tests have got, if there
+  is neither a fault nor that proof.  The lines below it name the missing proof.
 
-Say a connection over the LAN (the step `CLIENT`) has failed with the `symptom` PORT_FAILS.  If one of the
-cluster's checks (`path.findings`) `explains` that symptom, such as a dead kube-proxy, the line names this
-cause instead.  `PORT` is a node's own connection, and `HERE` a test from this machine that proves nothing.
+If one of the cluster's checks explains a failed step, such as a dead kube-proxy, the line names this cause
+instead.  The step `CLIENT` is a connection over the LAN, `PORT` a node's own connection, and `HERE` a test
+from this machine that proves nothing.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final, Literal, NamedTuple
 
+from crier.diagnosis.causes import rank
 from crier.diagnosis.finding import Finding, Symptom
+from crier.diagnosis.message import Message
 from crier.diagnosis.scales import Grade, Verdict, decide_verdict
 from crier.diagnosis.step_names import StepName
 from crier.inspect.lan_document import MAX_PORTS, ClientFlows
@@ -29,7 +31,6 @@ from crier.inspect.local_probe import REACH_APPLICATION, LocalProbe
 from crier.net import tcp_check
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, kubectl, target_port_remedy
 from crier.ops.text import format_ranges, short_list
-from crier_cli.why.causes import find_cause, is_fault, rank
 from crier_cli.why.port_table import (
     MAX_NAMED_RANGES,
     WORKS_IN_PART,
@@ -53,11 +54,11 @@ NOT_ABOUT_CLIENTS: Final[dict[str, str]] = {
 }
 """The first words for faults that say nothing about the Service's clients."""
 PROGRESS: Final = {
-    StepName.REPLIES: "some clients get replies",
-    StepName.CLIENT: "other nodes connect to it over the LAN",
-    StepName.PORT: "its node accepts its packets",
-    StepName.BGP: "its routes were sent",
-    StepName.ANSWER: "a node answers for its address",
+    StepName.REPLIES: "Some clients get replies",
+    StepName.CLIENT: "Other nodes connect to it over the LAN",
+    StepName.PORT: "Its node accepts its packets",
+    StepName.BGP: "Its routes were sent",
+    StepName.ANSWER: "A node answers for its address",
 }
 """How far the tests have got, by the step that has succeeded.  The step nearest to a client is first."""
 FAILS_ON_OTHER_NODE: Final = Finding(
@@ -70,7 +71,7 @@ class Conclusion(NamedTuple):
     """The verdict, and the first line and remedy that say it."""
 
     verdict: Verdict
-    text: str
+    text: Message
     remedy: Remedy = Remedy()
     grade: Grade | Literal[""] = ""
     untested: tuple[str, ...] = ()
@@ -93,21 +94,32 @@ class Results(NamedTuple):
 
 def conclude(results: Results) -> Conclusion:
     """Return the verdict.  Name the most basic fault, or else the first missing proof, or else the proof."""
-    # A fault is an error, or a test in which only some connections have worked.
-    faults, doubts = list(filter(is_fault, results.steps)), list(_find_doubts(results))
+    faults, doubts = list(filter(_is_fault, results.steps)), list(_find_doubts(results))
     has_tested_all_addresses = {row.address for row in results.rows} == set(results.path.addresses)
     is_proven = proves_all_ports(results.rows) and has_tested_all_addresses and not doubts
     verdict = decide_verdict(has_fault=bool(faults), is_proven=is_proven, passes_any=_passes_any(results))
     if faults:
-        # `find_cause` leads from a failed step to the check that explains it.  `rank` sorts the most basic
-        # first, such as a dead node before its effects.
-        cause = min((find_cause(step, results.path.findings) for step in faults), key=rank)
+        cause = min(map(_find_what_to_name, faults), key=rank)
         return _describe_fault(verdict, _choose_opening(results, verdict, is_proven=is_proven), cause)
     risks = sorted((step for step in results.steps if step.explains & UNTESTED_SYMPTOMS), key=rank)
     asymmetry = _describe_asymmetry(results)
     if verdict == "unconfirmed":
         return _describe_unconfirmed(results, doubts, risks, asymmetry)
     return _describe_success(results, risks, asymmetry)
+
+
+def _is_fault(step: Finding) -> bool:
+    """Return True for an error about the Service, and for a test of which some connections have failed."""
+    return step.severity == "error" or (step.check, step.severity) == (StepName.CLIENT, "warning")
+
+
+def _find_what_to_name(fault: Finding) -> Finding:
+    """Return the cause of a fault.  A guess comes below the fault, unless a node or a BGP session is down."""
+    if (cause := fault.cause) is None:
+        return fault
+    if cause.grade != "possible" or cause.symptom & Symptom.NODE_DOWN or fault.symptom & Symptom.NO_ROUTE:
+        return cause
+    return replace(fault, evidence=cause.evidence or fault.evidence, causes=cause.causes)
 
 
 def _find_doubts(results: Results) -> Iterator[Finding]:
@@ -147,6 +159,9 @@ def _passes_any(results: Results) -> bool:
     """Return whether at least one connection has reached the Service."""
     if any(step.symptom & Symptom.ADDRESS_CONFLICT for step in results.steps):
         return False  # the replies may come from the foreign host
+    is_unanswered = {vip.health for vip in results.path.vips} == {"unanswered"}
+    if is_unanswered and not any(each.open_ports for each in results.local):
+        return False  # the replies to clients predate the fault
     if passes_any_connection(results.rows):
         return True
     # Without a failure over the LAN, it also counts that a node reaches some of the pods directly.
@@ -159,7 +174,7 @@ def _has_failed_on_node(results: Results) -> bool:
 
     A client's test can miss such a pod by luck.
     """
-    return any(is_fault(step) and step.check == StepName.PORT for step in results.steps)
+    return any(_is_fault(step) and step.check == StepName.PORT for step in results.steps)
 
 
 def _choose_opening(results: Results, verdict: Verdict, *, is_proven: bool) -> str:
@@ -173,19 +188,13 @@ def _choose_opening(results: Results, verdict: Verdict, *, is_proven: bool) -> s
 
 
 def _describe_fault(verdict: Verdict, opening: str, cause: Finding) -> Conclusion:
-    text = f"{NOT_ABOUT_CLIENTS.get(cause.check, opening)}: {cause}"
+    text = cause.message.with_heading(NOT_ABOUT_CLIENTS.get(cause.check, opening))
     if not cause.remedy.words:
         return Conclusion(verdict, text, Remedy("run all checks", DOCTOR_COMMAND), "possible")
     return Conclusion(verdict, text, cause.remedy, cause.grade)
 
 
-class _MissingProof(NamedTuple):
-    finding: Finding
-    is_always_named: bool = True
-    """False if the first line omits it when there is a better reason."""
-
-
-def _list_missing_proofs(results: Results) -> Iterator[_MissingProof]:
+def _list_missing_proofs(results: Results) -> Iterator[Finding]:
     """Yield why ports have no proof, with a remedy that would decide it, the best reason first."""
     unproven = find_unproven(results.rows)
     for address in results.path.addresses or ["it"]:
@@ -198,13 +207,12 @@ def _list_missing_proofs(results: Results) -> Iterator[_MissingProof]:
     for (reason, protocol, names), addresses in groups.items():
         if reason is Unproven.FAILS_HERE:
             for address in addresses:
-                yield from map(_MissingProof, _find_local_failures(results, address))
+                yield from _find_local_failures(results, address)
         elif reason is Unproven.NOT_SENT:
             for address in addresses:
-                yield _MissingProof(_explain_not_sent(results, address, names), is_always_named=False)
+                yield _explain_not_sent(results, address, names)
         else:
-            either = " or ".join(addresses)
-            yield _MissingProof(_explain_untestable(results.path, reason, either, protocol, names))
+            yield _explain_untestable(results.path, reason, " or ".join(addresses), protocol, names)
 
 
 def _advise_client_test(results: Results, address: str) -> Remedy:
@@ -237,13 +245,13 @@ def _explain_untestable(
 ) -> Finding:
     """Return the finding about ports that only real clients can prove."""
     service = path.service
-    proof = "a reply to a host outside the cluster confirms it, if conntrack has just seen that"
+    proof = "then run this again, which looks for the replies"
     if not path.cluster.has_kube_proxy:
-        proof += " (eBPF plugins bypass conntrack)"
+        proof += " in conntrack (eBPF plugins bypass it)"
     again = format_command("crier", "why", service.key)
     if reason is Unproven.OVER_LIMIT:
         text = f"port {ports} of {address} was not tested, because the test ends after {MAX_PORTS} ports"
-        remedy = Remedy(f"connect to each; {proof}", again)
+        remedy = Remedy(f"connect to each from outside the cluster, {proof}", again)
     elif reason is Unproven.CLOSED_IN_RANGE:
         text = f"{protocol} port {ports} of {address} is closed, which is normal only if it opens on demand"
         remedy = target_port_remedy(service.key)
@@ -253,8 +261,7 @@ def _explain_untestable(
         remedy = Remedy(words, kubectl(service.namespace, "describe", "service", service.name))
     else:
         text = f"no recent reply to a client of {address} was seen on {protocol} port {ports}"
-        words = "only the application's own client can test that"
-        remedy = Remedy(f"{words}; {proof}", again)
+        remedy = Remedy(f"use the application's own client outside the cluster, {proof}", again)
     return Finding("skipped", text, remedy)
 
 
@@ -266,48 +273,62 @@ def _describe_unconfirmed(
     `risks` are findings that can keep clients away.  They are a better reason than a test that was only
     skipped, or has failed without a known cause.
     """
-    progress = _describe_progress(results)
     if any(probe.open_ports for probe in results.local):
-        progress, risks = "this machine connects to it", ()
+        risks = ()
     arp_warnings = (
         step for step in results.steps if step.check == StepName.ANSWER and step.severity == "warning"
     )
-    missing_proofs = dict(_list_missing_proofs(results))
+    missing_proofs = list(dict.fromkeys(_list_missing_proofs(results)))
     reason = next(chain(doubts, risks, arp_warnings, missing_proofs), FAILS_ON_OTHER_NODE)
-    text = f"Not confirmed: {progress}, but {reason}"
-    for missing_proof, is_always_named in missing_proofs.items():
-        if is_always_named and missing_proof != reason:
-            text += f"; {missing_proof}"
-    for sentence in filter(None, (asymmetry, _describe_flag(results))):
-        text = f"{text.removesuffix('.')}. {sentence}"
+    if reason in missing_proofs and not reason.is_problem:
+        progress = _describe_working_ports(results.rows) or _describe_progress(results)
+        first = Message(f"{progress}, and no fault was found.")
+    else:
+        summary = f"{_describe_progress(results)}, but {reason.message.summary}"
+        first = Message(summary, reason.message.details, reason.causes)
+    unproven = (f"Not confirmed: {each}." for each in missing_proofs if each.text not in first)
+    details = *first.details, *unproven, asymmetry, _describe_flag(results)
     # Only a fault has a grade.  An egress Service needs no pod, and a test from `HERE` proves nothing.
     grade = "" if results.path.has_egress_but_no_pod or reason.check == StepName.HERE else reason.shown_grade
     untested = *_list_untested(results, asymmetry), *map(str, missing_proofs or doubts[:1])
-    return Conclusion("unconfirmed", text, reason.remedy, grade, untested)
+    return Conclusion(
+        "unconfirmed", Message(first.summary, details, first.causes), reason.remedy, grade, untested
+    )
+
+
+def _describe_working_ports(rows: Sequence[PortRow]) -> str:
+    """Return a sentence about the ports that have proof; "" if none has."""
+    if from_here := [row for row in rows if row.this_machine == "ok"]:
+        return f"It works from this machine on {' and '.join(_name_ports(from_here))}"
+    proven = " and ".join(_name_ports([row for row in rows if row.is_proven]))
+    return f"It works for its clients on {proven}" if proven else ""
 
 
 def _describe_progress(results: Results) -> str:
+    if any(probe.open_ports for probe in results.local):
+        return "This machine connects to it"
     passed = {step.check for step in results.steps if step.severity == "ok"}
-    return next((text for name, text in PROGRESS.items() if name in passed), "it has an address")
+    return next((text for name, text in PROGRESS.items() if name in passed), "It has an address")
 
 
 def _describe_success(results: Results, risks: Sequence[Finding], asymmetry: str) -> Conclusion:
     """Name the proof, and the clients for which it does not hold."""
     connected = [each for each in results.local if each.open_ports]
     untested = tuple(_list_untested(results, asymmetry))
-    sentences = [_describe_proof(results), _describe_idle_ports(results)]
-    sentences += (f"Not tested: {each}." for each in _list_untested_on_route(results))
-    text = " ".join(filter(None, (*sentences, asymmetry, _describe_flag(results))))
+    summary, *details = _describe_proof(results)
+    details += (f"Not tested: {each}." for each in _list_untested_on_route(results))
+    details += _describe_idle_ports(results), asymmetry, _describe_flag(results)
     # A connection disproves a guess.
     problems = (risk for risk in risks if risk.is_problem and not (connected and risk.grade == "possible"))
     if risk := next(chain(_find_stalls(results), problems), None):
-        return Conclusion(
-            "works", f"{text} Other clients may fail: {risk}", risk.remedy, risk.grade, untested
-        )
-    return Conclusion("works", text, untested=untested)
+        warning = risk.message.with_heading("Other clients may fail")
+        text = Message(summary, (*details, warning.summary, *warning.details), risk.causes)
+        return Conclusion("works", text, risk.remedy, risk.grade, untested)
+    return Conclusion("works", Message(summary, details), untested=untested)
 
 
-def _describe_proof(results: Results) -> str:
+def _describe_proof(results: Results) -> list[str]:
+    """Return a sentence that names the proof, and perhaps one about its limit."""
     connected = [each for each in results.local if each.open_ports]
     has_recent_replies = any(each.replied for each in results.replies)
     clients = (
@@ -315,21 +336,24 @@ def _describe_proof(results: Results) -> str:
     )
     if not connected:
         if all(each.replied for each in results.replies):
-            return f"It works: {clients}."
-        return f"It works: {clients}, and nodes connect to it. Not tested: a new client."
+            return [f"It works: {clients}."]
+        return [f"It works: {clients}, and nodes connect to it.", "Not tested: a new client."]
     if _find_handshake_only(results):
-        return "It works from this machine, as far as a handshake shows."
+        return ["It works from this machine, as far as a handshake shows."]
     needs_clients = any(row.is_proven and not row.this_machine for row in results.rows)
     if all(each.has_tested_close for each in connected) and not needs_clients:
-        return "It works from this machine: connections open and close. No request was sent."
-    return f"It works from this machine, and {clients}."
+        return ["It works from this machine: connections open and close.", "No request was sent."]
+    return [f"It works from this machine, and {clients}."]
+
+
+def _name_ports(rows: Sequence[PortRow]) -> Iterator[str]:
+    for protocol in sorted({row.protocol for row in rows}):
+        ports = {row.port for row in rows if row.protocol == protocol}
+        yield f"{protocol} port {format_ranges(ports, MAX_NAMED_RANGES)}"
 
 
 def _name_idle_ports(results: Results) -> Iterator[str]:
-    idle = [row for row in results.rows if row.range_state == "idle"]
-    for protocol in sorted({row.protocol for row in idle}):
-        ports = {row.port for row in idle if row.protocol == protocol}
-        yield f"{protocol} port {format_ranges(ports, MAX_NAMED_RANGES)}"
+    return _name_ports([row for row in results.rows if row.range_state == "idle"])
 
 
 def _describe_idle_ports(results: Results) -> str:

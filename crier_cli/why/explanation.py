@@ -7,11 +7,12 @@ A VIP's owner is the node that has it in layer 2.  With egress, the Service's po
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.history import Move
+from crier.diagnosis.message import Message
 from crier.diagnosis.scales import Grade, State, Verdict
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
@@ -23,7 +24,6 @@ from crier.ops.text import short_list
 from crier_cli.common import tables
 from crier_cli.common.command import Command, Exit
 from crier_cli.common.output import Styled, Table
-from crier_cli.why.conclusion import NEEDS_FLAG
 from crier_cli.why.egress import Sender, make_senders_table
 from crier_cli.why.node_roles import NodeRole
 from crier_cli.why.port_table import PortRow, has_differences, make_ports_table
@@ -58,7 +58,7 @@ class Step:
     """Name of the step, such as `allocation`, or of a check of `crier doctor`."""
     state: State
     """The result of the step."""
-    text: str
+    text: Message
     """What was found."""
     remedy: str = ""
     """What to do; "" if nothing needs to be done."""
@@ -68,11 +68,10 @@ class Step:
     """The shell command with which `remedy` ends, ready to paste; "" if there is none."""
 
     @classmethod
-    def of(cls, finding: Finding, cause: Finding) -> Step:
-        """Return the step with the remedy and grade of its cause, which may be the finding itself."""
-        # `causes` lists guesses, which are needless if another finding has the cause.
-        text, fix = str(finding if cause is finding else replace(finding, causes=())), cause.remedy
-        return cls(finding.check, finding.state, text, str(fix), cause.shown_grade, fix.command)
+    def of(cls, finding: Finding) -> Step:
+        """Convert a finding.  Its text leaves out its cause, which has a step of its own."""
+        text, fix = replace(finding, cause=None).message, finding.remedy
+        return cls(finding.check, finding.state, text, str(fix), finding.shown_grade, fix.command)
 
     @property
     def fix(self) -> Remedy:
@@ -101,7 +100,7 @@ class Explanation:
     """The last five Events about the Service, each as time, reason and message."""
     verdict: Verdict = "unconfirmed"
     """`works` only with proof from where a client is.  `partial` and `broken` are faults."""
-    conclusion: str = ""
+    conclusion: Message = field(default=Message(""))
     """The verdict in words, with its cause or its proof."""
     remedy: str = ""
     """The next step: it ends the fault or, if there is none, tests from elsewhere."""
@@ -137,9 +136,10 @@ class Explanation:
     @property
     def has_moved(self) -> bool:
         """True if a VIP has moved during the test: a node has replied to this machine, but not the owner."""
-        owners = {vip.address: vip.owner for vip in self.vips}
+        owners = {vip.address: vip.owner for vip in self.vips if not vip.is_announced_elsewhere}
         # In `nodes`, "" is a host outside the cluster.
-        return any(any(each.nodes) and owners.get(each.address) not in each.nodes for each in self.answers)
+        answers = (each for each in self.answers if any(each.nodes) and each.address in owners)
+        return any(owners[each.address] not in each.nodes for each in answers)
 
 
 def render(command: Command, explanation: Explanation) -> None:
@@ -151,9 +151,11 @@ def render(command: Command, explanation: Explanation) -> None:
     state_width = max((len(step.state) for step in steps), default=0)
     name_width = max((len(step.step) for step in steps), default=0)
     for step in steps:
-        text = "see the first line" if _is_in_conclusion(step, explanation) else step.text
+        text = Message("see above") if _is_in_conclusion(step, explanation) else step.text
         padding = " " * (state_width - len(step.state))
-        command.say(tables.colour_state(step.state), f"{padding}  {step.step:{name_width}}  {text}")
+        command.out.print_message(
+            text, tables.colour_state(step.state), f"{padding}  {step.step:{name_width}}  "
+        )
         if step.step == StepName.EGRESS and step.remedy != explanation.remedy:
             command.out.print_remedy(step.fix, indent=state_width + name_width + 4)
     if explanation.egress:
@@ -161,9 +163,10 @@ def render(command: Command, explanation: Explanation) -> None:
         command.print_table(make_senders_table(explanation.egress, MAX_SENDERS))
     for vip in explanation.vips[:1]:
         if vip.reason in (Reason.WAITS, *DOUBTS):  # the usual reasons are only in the long form
-            command.say(f"On {vip.owner}: {describe_owner(vip.reason, vip.reason_until)}")
+            command.out.say(f"Why on {vip.owner}: {describe_owner(vip.reason, vip.reason_until)}", wrap=True)
     for move in explanation.moves[:1]:
-        command.say(f"Last move: {move.at}, {move.before} -> {move.node}: {move.why or 'no reason is known'}")
+        why = move.why or "no reason is known"
+        command.out.say(f"Last move: {move.at}, {move.before} -> {move.node}: {why}", wrap=True)
     # `-o wide`, which all subcommands have, sets the same option as --all.
     wide = format_command("crier", "why", explanation.service, "-o", "wide")
     command.say(Styled(f"All steps, the nodes, and what was not tested: {wide}", "dim"))
@@ -192,9 +195,7 @@ def _is_further_warning(step: Step, explanation: Explanation) -> bool:
 
 
 def _is_in_conclusion(step: Step, explanation: Explanation) -> bool:
-    return (
-        explanation.conclusion.endswith(step.text) or f"{step.text}. {NEEDS_FLAG}" in explanation.conclusion
-    )
+    return step.state != "ok" and step.text.summary in explanation.conclusion
 
 
 def render_all(command: Command, explanation: Explanation) -> None:
@@ -223,10 +224,10 @@ def render_all(command: Command, explanation: Explanation) -> None:
 
 
 def _render_verdict(command: Command, explanation: Explanation) -> None:
-    command.say(Styled(explanation.conclusion, "bold"))
+    command.out.print_message(explanation.conclusion, style="bold")
     command.out.print_remedy(explanation.fix)
     if explanation.exit_status is Exit.PARTIAL:
-        command.say(f"Incomplete (exit status {Exit.PARTIAL}): {short_list(explanation.gaps)}")
+        command.out.say(f"Incomplete (exit status {Exit.PARTIAL}): {short_list(explanation.gaps)}", wrap=True)
 
 
 def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Final, Literal
 
+from crier.diagnosis.finding import Finding
 from crier.diagnosis.scales import Outcome
 from crier.ops.text import format_ranges
 from crier_cli.common.output import Table
@@ -100,7 +101,17 @@ def _drop_idle(rows: Iterable[PortRow]) -> list[PortRow]:
     return [row for row in rows if row.range_state != "idle"]
 
 
-def find_working_ports(rows: Sequence[PortRow]) -> set[int]:
+def drop_outweighed(findings: Iterable[Finding], rows: Sequence[PortRow]) -> list[Finding]:
+    """Remove what only follows from kube-proxy's rules, if the ports that it concerns work."""
+    working, all_ports = _find_working_ports(rows), {row.port for row in rows}
+    return [
+        each
+        for each in findings
+        if not (each.assumes_kube_proxy and working and working >= (each.ports or all_ports))
+    ]
+
+
+def _find_working_ports(rows: Sequence[PortRow]) -> set[int]:
     """Return the ports that reply to other hosts at each address, and on which no test has failed."""
     doubtful = set()
     for row in rows:
@@ -157,6 +168,8 @@ def find_unproven(rows: Sequence[PortRow]) -> dict[tuple[Unproven, str, str], li
 def has_differences(rows: Sequence[PortRow]) -> bool:
     """Return whether one sentence cannot describe all rows: ports or places disagree."""
     rows = _drop_idle(rows)
+    if not any(row.this_machine or row.clients or row.other_nodes or row.serving_nodes for row in rows):
+        return False
     proven = {row.has_failed for row in rows if row.is_proven}
     # Rows without proof are alike only if they lack it for the same reason.
     unproven = {

@@ -19,6 +19,7 @@ from typing import Final
 
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.bgp_routes import planned_peers
+from crier.diagnosis.causes import Causes
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
 from crier.diagnosis.checks.egress import describe_egress_without_pod, has_egress_but_no_pod
 from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_attached_interfaces
@@ -26,7 +27,6 @@ from crier.diagnosis.checks.service import (
     check_spare_candidate,
     check_type,
     explain_no_pool,
-    explain_no_speakers,
     explain_other_candidates,
     explain_unknown_cause,
     explain_untested_ports,
@@ -44,7 +44,6 @@ from crier.diagnosis.obstacles import explain_no_candidate
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.election.own_addresses import find_status_addresses_in_pools
-from crier.election.reasons import ServedByNode
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.annotations import LOAD_BALANCER_IPS
@@ -54,7 +53,7 @@ from crier.ops.text import format_ranges, short_list
 from crier_cli.common.election import elect
 from crier_cli.common.tables import comma_list
 from crier_cli.why.dynamic_pools import explain_dynamic_addresses
-from crier_cli.why.node_roles import find_roles, may_use_last_valid_config
+from crier_cli.why.node_roles import find_roles
 from crier_cli.why.owner import OwnerExplainer
 
 CHECKS_WITH_OWN_STEP: Final = frozenset({"services", "answers", "endpoints", DUPLICATES_CHECK})
@@ -172,6 +171,16 @@ class ServicePath:
                 is_only_about_node = self._subjects.isdisjoint(finding.subjects)
                 yield replace(finding, severity="warning") if is_error and is_only_about_node else finding
 
+    def link_to_causes(self, steps: Iterable[Finding]) -> list[Finding]:
+        """Return the steps, each failed one as the effect of the finding that explains it, if one does."""
+        causes, service = Causes(self.findings), Subject("Service", self.service.key)
+
+        def link(step: Finding) -> Finding:
+            addresses = make_subjects("Address", *(step.scope or self.addresses))
+            return causes.link(replace(step, subjects=(*step.subjects, service, *addresses)))
+
+        return [link(step) if step.symptom and step.is_problem else step for step in steps]
+
     def _list_path_steps(self) -> Iterator[Finding]:
         """Yield the steps in the order of the path."""
         if wrong_type := check_type(self.cluster, self.service):
@@ -244,33 +253,21 @@ class ServicePath:
 
     def _describe_layer2(self) -> Iterator[Finding]:
         """Yield the candidates.  If no node announces the Service at all, yield the reason instead."""
-        election, decision = self._election, self._decision
-        # The address is a node's own, which `_describe_node_addresses` describes.
-        if isinstance(decision.objection, ServedByNode):
-            return
-        is_barred = any(vip_health.is_barred_from_announcing for _, vip_health in self.vips_with_health)
-        if (candidates := decision.candidates) and not is_barred:
+        barred = (each.cause for _, each in self.vips_with_health if each.is_barred_from_announcing)
+        if cause := next(barred, None) or self._guess_obstacle():
+            yield replace(cause, check=StepName.BGP if cause.symptom & Symptom.NO_ROUTE else StepName.LAYER2)
+        elif candidates := self._decision.candidates:
             yield step_finding(
                 StepName.LAYER2, "ok", f"{len(candidates)} candidates: {short_list(candidates, MAX_NAMES)}"
             )
-        # After an invalid change of a pool or advertisement, speakers keep announcing with the old version.
-        elif not self._planned_peers and not may_use_last_valid_config(election, decision):
-            cause = self._find_obstacle()
-            yield replace(cause, check=StepName.BGP if cause.symptom & Symptom.NO_ROUTE else StepName.LAYER2)
 
-    def _find_obstacle(self) -> Finding:
-        """Return why no node may announce the Service."""
-        for _, vip_health in self.vips_with_health:
-            if (
-                vip_health.is_barred_from_announcing and vip_health.cause
-            ):  # the speakers' reason is more exact
-                return vip_health.cause
-        if obstacle := explain_no_candidate(self._decision, has_bgp=bool(self.cluster.peers)):
-            pool = next((vip.pool for vip in self.vips if vip.pool), "")
-            return explain_obstacle(
-                self.cluster, obstacle, self.service.key, pool, self._slices, self._refused
-            )
-        return explain_unknown_cause(self.service, "no node announces it")
+    def _guess_obstacle(self) -> Finding | None:
+        """Return why no node may announce the Service, for speakers that do not answer or are too old."""
+        obstacle = explain_no_candidate(self._decision, has_bgp=bool(self.cluster.peers))
+        if obstacle is None or not self.cluster.speakers or any(vip.protocols for vip in self.vips):
+            return None
+        pool = next((vip.pool for vip in self.vips if vip.pool), "")
+        return explain_obstacle(self.cluster, obstacle, self.service.key, pool, self._slices, self._refused)
 
     def _describe_bgp(self) -> Iterator[Finding]:
         """Yield which nodes have sent the routes, or why none has."""
@@ -289,10 +286,7 @@ class ServicePath:
 
     def _describe_candidates(self) -> Iterator[Finding]:
         """Yield how many candidates work, whether the speakers agree on them, and the nodes' shares."""
-        if not self.cluster.speakers:
-            yield explain_no_speakers()
-            return
-        if count := len(self._decision.candidates):
+        if self.cluster.speakers and (count := len(self._decision.candidates)):
             unable = sum(bool(role.obstacle) for role in self.roles)
             yield check_spare_candidate(candidates=count, working=count - unable)
         if disagreeing := [role.node for role in self.roles if not role.agrees]:
@@ -306,13 +300,15 @@ class ServicePath:
         `vip.note` says what is wrong or unusual.  `_describe_ports` reports the health `unserved`.
         """
         for vip, vip_health in self.vips_with_health:
+            if vip.is_announced_elsewhere and vip.health == "unknown":
+                yield step_finding(StepName.ANSWER, "skipped", f"{vip.address}: {vip.note}")
             if "layer2" not in vip.protocols:
+                continue
+            if (cause := vip_health.cause) and vip.health != "unserved":
+                yield replace(_as_answer_step(cause), about=vip.address, text=vip.note)
                 continue
             where = f" on {', '.join(vip.interfaces)}" if vip.interfaces else ""
             text = f"{vip.address}: {comma_list(vip.answering, 'no node')} answers{where}"
-            if (cause := vip_health.cause) and vip.health != "unserved":
-                yield replace(_as_answer_step(cause), about="", text=f"{text}: {vip.note}")
-                continue
             yield step_finding(
                 StepName.ANSWER, "ok", text + (f" ({vip.note})" if vip.note and not cause else "")
             )

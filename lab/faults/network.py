@@ -175,7 +175,7 @@ FAULTS: Final = (
     Fault(
         name="port-security",
         description="the switch drops the nodes' ARP answers for addresses that are not their own",
-        cause=r"(no answer from node-\d|replies reach no other node).*port security",
+        cause=r"(no (ARP|NDP) reply from node-\d|replies reach no other node).*port security",
         remedy=r"on node-\d: tcpdump",
         inject=(
             drop_frames(*(f'iifname "node-{n}" arp saddr ip {VIPS}' for n in (1, 2, 3))),
@@ -185,7 +185,7 @@ FAULTS: Final = (
     Fault(
         name="mld-snooping",
         description="the switch forwards no IPv6 neighbor solicitations (MLD snooping)",
-        cause=r"fd00:c71e:7::200.*(no answer|replies reach no).*MLD snooping",
+        cause=r"fd00:c71e:7::200.*(no NDP reply|replies reach no).*MLD snooping",
         remedy=r"on node-\d: tcpdump",
         inject=(
             drop_frames("ip6 daddr ff02::1:ff00:0/104 icmpv6 type nd-neighbor-solicit"),
@@ -196,7 +196,7 @@ FAULTS: Final = (
     Fault(
         name="no-cable",
         description="a node has lost its network cable",
-        cause=r"node-\d: (answers on no port|is down).*cable",
+        cause=r"node-\d: (it )?is down.*cable",
         remedy=r"kubectl describe node",
         inject=(unplug_owner,),
         repair=(lambda stage: stage.lan.heal(stage.victim),),

@@ -218,7 +218,7 @@ FAULTS: Final = (
     Fault(
         name="no-forwarding",
         description="a firewall drops what the node with the address should forward",
-        cause=r"node-\d: test SYNs to .* fail through it.*FORWARD",
+        cause=r"node-\d: test connections to .* fail through it.*FORWARD",
         remedy=r"on node-\d: tcpdump",
         inject=(stop_forwarding,),
         repair=(lambda stage: illnesses.repair(stage.cluster, stage.victim, Illness.NO_FORWARDING),),

@@ -20,6 +20,7 @@ from typing import IO, Final
 from crier_cli.main import main
 from crier_cli.why.command import NO_CLIENT_TEST
 from lab.errors import LabError
+from lab.faults.agreement import find_contradictions
 from lab.faults.fault import Fault
 from lab.host import netns
 from lab.rest import Object
@@ -50,6 +51,8 @@ class Report:
     """The output of several tools at one moment."""
 
     statements: tuple[Statement, ...]
+    contradictions: tuple[str, ...] = ()
+    """What `status` and `why` say differently about the Service."""
 
     @property
     def problems(self) -> tuple[Statement, ...]:
@@ -143,6 +146,7 @@ class Tools:
                 process.start()
                 running[subcommand] = process, output
             statements: list[Statement] = []
+            documents: dict[str, Object] = {}
             for subcommand, (process, output) in running.items():
                 process.join(COMMAND_TIMEOUT)
                 if process.exitcode is None:
@@ -150,8 +154,19 @@ class Tools:
                     text = f"`crier {subcommand}` did not end within {COMMAND_TIMEOUT:g} s"
                     statements.append(Statement(subcommand, "error", text, is_first=True))
                     continue
-                texts = (Path(output + end).read_text(encoding="utf-8") for end in (".out", ".err"))
-                statements += _read(subcommand, *texts)
+                text, errors = (
+                    Path(output + end).read_text(encoding="utf-8").strip() for end in (".out", ".err")
+                )
+                try:
+                    documents[subcommand] = json.loads(text)
+                except ValueError:
+                    statements.append(Statement(subcommand, "error", errors, errors, is_first=True))
+                else:
+                    statements += _read(subcommand, documents[subcommand])
+        if documents.keys() >= {"status", "why"}:
+            return Report(
+                tuple(statements), tuple(find_contradictions(documents["status"], documents["why"]))
+            )
         return Report(tuple(statements))
 
 
@@ -170,13 +185,8 @@ def _run_crier(words: list[str], kubeconfig: str, output: str, namespace: str = 
             main(words)
 
 
-def _read(tool: str, output: str, errors: str) -> Iterator[Statement]:
-    """Yield the statements in a tool's JSON document.  Without one, its error message is a statement."""
-    try:
-        document = json.loads(output)
-    except ValueError:
-        yield Statement(tool, "error", errors.strip(), errors.strip(), is_first=True)
-        return
+def _read(tool: str, document: Object) -> Iterator[Statement]:
+    """Yield the statements in a tool's JSON document."""
     key = {"status": "problems", "why": "steps", "doctor": "checks"}[tool]
     if not document[key]:
         yield Statement(tool, "ok", "no problem")

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import io
 import json
+import math
 from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock
 
+import msgspec
 import pytest
 import trio
 from trio.testing import MockClock
@@ -16,7 +18,7 @@ from trio.testing import MockClock
 from crier.inspect.cluster import Speaker
 from crier.inspect.pod_client import PodClient
 from crier.inspect.reader import ClusterReader, ReadOptions
-from crier.inspect.speaker_documents import SpeakerDocument
+from crier.inspect.speaker_documents import FailedTest, PortCheck, SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.errors import NotFound
 from crier.kube.pages import decode_page
@@ -97,6 +99,45 @@ async def test_a_reading_has_only_two_steps_in_sequence(autojump_clock: MockCloc
     (speaker,) = (await ClusterReader(api, "x", PodClient(api, "x")).read(ReadOptions(host=True))).speakers
     assert (speaker.document.node, speaker.host.node) == ("iris1", "iris1")
     assert trio.current_time() - began == pytest.approx(2.0)
+
+
+class ApiWithSilentController(SlowApi):
+    """The controller on iris2 never answers.  The speaker on iris1 returns `report` for each page."""
+
+    def __init__(self, report) -> None:
+        super().__init__(0)
+        self._report = report
+
+    async def fetch(self, path, **_):
+        await trio.sleep(math.inf if "controller" in path else 0.5)
+        return json.dumps({"node": "iris1", **self._report}).encode()
+
+    async def list_pages(self, resource, **_):
+        await trio.lowlevel.checkpoint()
+        items = [
+            {
+                "metadata": {"name": name, "namespace": "x", "labels": {"app": "metallb", "component": name}},
+                "spec": {"nodeName": node},
+            }
+            for name, node in (("speaker", "iris1"), ("controller", "iris2"))
+            if resource.plural == "pods"
+        ]
+        yield decode_page(json.dumps({"metadata": {}, "items": items}).encode())
+
+
+@pytest.mark.parametrize(
+    ("report", "seconds"),
+    [
+        ({"failed_tests": [FailedTest("iris2", ())]}, 2.5),
+        ({"gossip": [PortCheck("iris2", "192.0.2.2", 7946, node_answers=False)]}, 2.5),
+        ({"node": "iris2", "sysctls": {"all": {"forwarding": 0}}}, 2.5),
+        ({"failed_tests": [FailedTest("iris3", ())]}, 10),
+    ],
+)
+async def test_the_wait_for_a_pod_on_a_faulty_node_is_short(report, seconds, autojump_clock) -> None:
+    api = ApiWithSilentController(msgspec.to_builtins(report))
+    state = await ClusterReader(api, "x", PodClient(api, "x", timeout=10)).read(ReadOptions(host=True))
+    assert state.controllers[0].error == f"no answer within {seconds} s"
 
 
 @pytest.mark.parametrize("later_owner", ["iris1", "iris2"])

@@ -21,6 +21,7 @@ import msgspec
 import pytest
 
 from allocator.features.page.html import page
+from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem, overview
 from crier.inspect.cluster import Speaker
 from crier.inspect.speaker_documents import (
@@ -83,7 +84,9 @@ def test_a_thousand_addresses_with_one_cause_fit_on_one_screen(monkeypatch: pyte
 def test_a_command_is_never_wrapped_so_people_can_paste_it(monkeypatch: pytest.MonkeyPatch) -> None:
     command = "kubectl -n metallb-system delete pod " + "speaker-of-a-node-with-a-long-name " * 3
     # Severity, `about`, text and remedy.  An `about` that only repeats the check's name is not printed.
-    problem = Problem("error", "mtu", "small " * 20, f"restart it: {command}", check="mtu", command=command)
+    problem = Problem(
+        "error", "mtu", Message("small " * 20), f"restart it: {command}", check="mtu", command=command
+    )
     lines = shown(replace(overview(cluster()), problems=(problem,)), monkeypatch, width=60)
     assert command.strip() in map(str.strip, lines)
     assert lines[1].startswith("error    small small"), "the name of a check says nothing"
@@ -127,7 +130,7 @@ def test_a_node_without_gossip_is_the_cause_of_its_effects() -> None:
     state = change_documents(state, members=members_without("iris1"))
     (problem,) = overview(state).problems
     assert (problem.severity, problem.about) == ("error", "iris1")
-    assert "do not reach each other; ruled out: closed ports" in problem.text  # port probes pass by default
+    assert "do not reach each other; their ports are open" in problem.text  # port probes pass by default
     # Now the probes of the gossip ports show that iris1 has another key than its peers.
     keys = {pair: {"other_key": True} for other in NODES[1:] for pair in (("iris1", other), (other, "iris1"))}
     (better,) = overview(with_gossip_ports(state, keys)).problems

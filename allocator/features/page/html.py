@@ -145,7 +145,10 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
         return ""
     entries = []
     for index, problem in enumerate(problems[:MAX_PROBLEMS]):
-        parts = [f"<p><strong>{escape_html(problem.about)}</strong> {escape_html(problem.text)}</p>"]
+        text = problem.text
+        parts = [f"<p><strong>{escape_html(problem.about)}</strong> {escape_html(text.summary)}</p>"]
+        lines = *text.details, *(f"possible cause: {cause}" for cause in text.causes)
+        parts += (f"<p>{escape_html(line)}</p>" for line in lines)
         words, command = problem.fix.words, problem.fix.command
         if words:
             parts.append(f'<p class="remedy">{escape_html(words)}{":" if command else ""}</p>')

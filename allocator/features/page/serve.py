@@ -17,6 +17,7 @@ import msgspec
 import trio
 
 from allocator.features.page import html
+from crier.diagnosis.message import to_json_type
 from crier.diagnosis.overview import Overview, overview
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.pod_client import PodClient, Unreachable, Via
@@ -190,5 +191,5 @@ def _as_json(state: Overview) -> Response:
     # `candidates` are the nodes that may announce a VIP, and `shares` their parts of its connections.
     if len(state.vips) * len(state.nodes) > MAX_LISTED:
         state = replace(state, vips=tuple(replace(vip, candidates=(), shares={}) for vip in state.vips))
-    document = msgspec.to_builtins(state, enc_hook=tuple)
+    document = msgspec.to_builtins(state, enc_hook=to_json_type)
     return Response.json({"apiVersion": "crier.dev/v1", "kind": "Status", **document})

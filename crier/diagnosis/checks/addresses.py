@@ -48,7 +48,7 @@ def _group_vips_by_cause(survey: Survey) -> Iterator[Finding]:
     groups: dict[object, list[tuple[VipLine, Finding]]] = {}
     for vip, vip_health in survey.vips_with_health:
         if cause := vip_health.cause:
-            groups.setdefault((cause.severity, cause.about, cause.text, cause.common_suspect), []).append(
+            groups.setdefault((cause.severity, cause.about, cause.text, cause.main_suspects), []).append(
                 (vip, cause)
             )
     return map(_merge_vips, groups.values())
@@ -70,7 +70,7 @@ def _merge_vips(group: Sequence[tuple[VipLine, Finding]]) -> Finding:
     where = f" of pool {first.pool}" if first.pool and all(vip.pool == first.pool for vip in vips) else ""
     count_text = f"{len(vips)} addresses{where}"
     if cause.about:
-        return replace(cause, text=f"{cause.text}; it affects {count_text}")
+        return replace(cause, evidence="; ".join(filter(None, (f"it affects {count_text}", cause.evidence))))
     return replace(cause, about=count_text)
 
 

@@ -15,10 +15,10 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from bgp_lite.errors import Explanation
-from crier.diagnosis.bgp_routes import ESTABLISHED, describe_session_problem, session_problem
+from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
-from crier.diagnosis.legacy_messages import read_session_error
+from crier.diagnosis.legacy_messages import LIKELY_CAUSE, read_session_error
 from crier.diagnosis.scales import Severity
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.ops.remedies import Remedy, tcpdump_remedy
@@ -52,13 +52,12 @@ def sessions(survey: Survey) -> Iterator[Finding]:
 
 def _find_held_down(survey: Survey) -> Iterator[Finding]:
     """Yield the nodes that failover by gossip keeps at a worse MED."""
-    text = (
-        "keeps failing, so it stays outbid: routers prefer the other nodes until it has worked for a minute, "
-        "and twice as long after each relapse, up to an hour"
-    )
+    text = "it keeps failing, so routers prefer the other nodes (a worse MED)"
+    until = "that ends when it has worked for a minute; each relapse doubles this time, up to an hour"
     remedy = Remedy("check its link, power and load (docs/reference/limits.md#a-node-that-keeps-failing)")
     nodes = sorted({node for node, session, _ in _find_sessions(survey) if session.held_down})
-    return merge_findings("Node", ((node, Finding("warning", text, remedy, grade="seen")) for node in nodes))
+    finding = Finding("warning", text, remedy, grade="seen", evidence=until)
+    return merge_findings("Node", ((node, finding) for node in nodes))
 
 
 def _find_failed(survey: Survey) -> Iterator[Finding]:
@@ -146,15 +145,23 @@ def _merge_faults(
     for node, peer, problem, error in faults:
         groups.setdefault((peer, problem, replace(error, local="")), {})[node] = error.local
     for (peer, problem, error), nodes in groups.items():
-        text = describe_session_problem(problem, error, *nodes.values())
-        subjects = make_subjects("Node", *nodes) + make_subjects("BGPPeer", peer)
+        addresses = short_list(nodes.values())
+        observed, _, likely_cause = error.problem.replace("{local}", addresses).partition(LIKELY_CAUSE)
+        finding = Finding(
+            "warning",
+            problem,
+            tcpdump_remedy("read the router's log, and see what it answers", min(nodes), *tcpdump_filter),
+            make_subjects("Node", *nodes) + make_subjects("BGPPeer", peer),
+            grade="possible",
+            about=short_list(nodes),
+            evidence=observed,
+            causes=(likely_cause,) if likely_cause else (),
+        )
         if error.is_guess or not error.remedy:
-            next_step = tcpdump_remedy(
-                "read the router's log, and see what it answers", min(nodes), *tcpdump_filter
-            )
-            yield Finding("warning", text, next_step, subjects, grade="possible", about=short_list(nodes))
+            yield finding
         else:
-            words = error.remedy.replace("{local}", short_list(nodes.values()))
+            words = error.remedy.replace("{local}", addresses)
             # `is_here`: the wrong setting can be on Crier's side, and not only in the router.
             remedy = survey.advise_editing("bgppeers", peer, words) if error.is_here else Remedy(words)
-            yield Finding("warning", text, remedy, subjects, grade="seen", about=short_list(nodes))
+            evidence = ": ".join(filter(None, (observed, likely_cause)))
+            yield replace(finding, remedy=remedy, grade="seen", evidence=evidence, causes=())

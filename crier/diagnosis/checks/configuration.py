@@ -125,7 +125,7 @@ def advertisements(survey: Survey) -> Iterator[Finding]:
     layer2 = read_l2_advertisements(cluster.l2_advertisements).valid
     of_nodes = _find_pools_of_node_addresses(survey)
     for name, pool in sorted(survey.pool_index.pools.items()):
-        if name in of_nodes:
+        if name in of_nodes or cluster.may_be_announced_elsewhere(name):
             continue
         if not any(ad.selects_pool(pool) for ad in layer2) and not cluster.bgp_advertisements:
             # Advise a BGPAdvertisement if there are BGPPeers, and otherwise an L2Advertisement.

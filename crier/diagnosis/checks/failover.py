@@ -103,12 +103,13 @@ def takeover_waits_for_hiccups(survey: Survey) -> Iterator[Finding]:
     where = f"on {short_list(without_persistence)}" if without_persistence else "between some of these nodes"
     yield Finding(
         "hint",
-        f"a failover can take over {max(each.hiccup_time for each in waiting):g} s: it waits for a hiccup to"
-        f" end, because it would reset connections without connection persistence {where}",
+        f"a failover can take over {max(each.hiccup_time for each in waiting):g} s",
         Remedy("make connection persistence work between all nodes, or lower --hiccup-time"),
         make_subjects("Node", *nodes),
         grade="seen",
         about=short_list(nodes),
+        evidence=f"without connection persistence {where}, a false alarm would reset connections, so the "
+        "speakers first wait whether the node comes back",
     )
 
 
@@ -131,13 +132,12 @@ def pauses_delay_the_failover(survey: Survey) -> Iterator[Finding]:
         longest = _ms(delays[nodes[0]])
         yield Finding(
             "hint",
-            f"a failover takes up to {longest} longer, "
-            f"because replies reached {short_list(sorted(watchers))} late;"
-            " one of these nodes or the network has paused",
+            f"a failover takes up to {longest} longer, because a node or the network has paused",
             Remedy("this ends ten minutes after the last pause; if it recurs, raise --failover-time"),
             make_subjects("Node", *nodes),
             grade="seen",
             about=short_list(nodes),
+            evidence=f"replies reached {short_list(sorted(watchers))} late",
         )
 
 

@@ -52,8 +52,8 @@ def members(survey: Survey) -> Iterator[Finding]:
         # An uptime of 0 means that the speaker does not report one.
         is_opening_port, is_joining = 0 < uptime < BIND_GRACE_PERIOD, 0 < uptime < JOIN_GRACE_PERIOD
         if why and not is_opening_port:
-            text, explains = f"its gossip does not run: {why}", Symptom.SPLIT_BRAIN | Symptom.NO_ARP_REPLY
-            without_gossip.append((node, Finding("error", text, remedy, grade="seen", explains=explains)))
+            fault = Finding("error", "its gossip does not run", remedy, grade="seen", evidence=why)
+            without_gossip.append((node, replace(fault, explains=Symptom.SPLIT_BRAIN | Symptom.NO_ARP_REPLY)))
         elif not is_joining:
             running.add(node)
     yield from merge_findings("Node", without_gossip)
@@ -98,7 +98,7 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
     if not tests or any(port.is_faulty for port in tests):
         return finding
     next_step = survey.advise_reading_log(survey.speaker_pod(node))
-    return replace(finding, remedy=next_step, ruled_out=("closed ports", "other keys", "a smaller MTU"))
+    return replace(finding, remedy=next_step, evidence="their ports are open, and their keys and MTUs match")
 
 
 @check("gossip-tcp", needs=["hosts"])
@@ -260,10 +260,8 @@ def _explain_port(
     # One faulty node is more likely than many, so the finding names the side with fewer nodes.
     is_at_targets = len(targets) <= len(sources)
     text = f"{short_list(targets)} {does} not answer {short_list(sources)} on {protocols} port {port.port}"
-    if port.node_answers:
-        text += ", only on other ports"
     subjects = make_subjects("Node", *(targets if is_at_targets else sources))
-    text += f": {port.tcp or port.udp}"
+    text += f" ({port.tcp or port.udp})"
     fault = Finding("error", text, subjects=subjects, grade="seen", explains=Symptom.SPLIT_BRAIN)
     # The target's entry in its own list of gossip members shows the address and port that it really uses.
     own_members = survey.cluster.speaker_reports[port.name].members
@@ -276,7 +274,7 @@ def _explain_port(
         evidence = f"they try {port.address}, but its speaker has the address {actual.address}"
         words = "wait a minute; then compare --ml-bindaddr of the speakers with the addresses of their nodes"
     elif actual and (port.node_answers or port.tcp_works):  # so the network works
-        evidence = "its speaker has the port open, so a firewall drops or rejects the packets"
+        evidence = "other ports work, and its speaker listens, so a firewall drops or rejects the packets"
         words = _advise_firewall(f"{protocols} port {port.port}", sources, targets)
     else:
         capture = tcpdump_remedy("see whether the packets arrive", port.name, "port", str(port.port))

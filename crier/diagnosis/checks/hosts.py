@@ -81,10 +81,7 @@ def strict_arp(survey: Survey) -> Iterator[Finding]:
         remedy = Remedy("restart kube-proxy", RESTART_PROXIES)
         yield Finding("warning", text, remedy, subjects, grade="seen", explains=explains)
     else:
-        text = (
-            "mode ipvs without strictARP: each of these nodes answers for every VIP: "
-            f"{short_list(not_strict)}"
-        )
+        text = f"{short_list(not_strict)}: kube-proxy answers ARP for every VIP (mode ipvs without strictARP)"
         remedy = Remedy("set ipvs.strictARP: true in kube-proxy's ConfigMap, and restart it", SET_STRICT_ARP)
         if distribution.set_strict_arp:
             remedy = Remedy(distribution.set_strict_arp)
@@ -151,6 +148,7 @@ def _explain_drops(cluster: ClusterState, dropping: Mapping[str, str]) -> Findin
         if any(gateway.state == "active" for gateway in document.gateways)
     }
     may_be_old_drops = dropping.keys() <= with_gateway
+    drops = sum(cluster.host_reports[node].rp_filter_drops or 0 for node in dropping)
     verb = "has dropped" if may_be_old_drops else "drops"
     words = "if this is client traffic, use loose mode (an interface without an address needs rp_filter=0)"
     return Finding(
@@ -159,7 +157,7 @@ def _explain_drops(cluster: ClusterState, dropping: Mapping[str, str]) -> Findin
         node_remedy(words, short_list(dropping), "sysctl", "net.ipv4.conf.all.rp_filter=2"),
         make_subjects("Node", *dropping),
         grade="seen",
-        evidence=f"{sum(cluster.host_reports[node].rp_filter_drops or 0 for node in dropping)} so far",
+        evidence=f"rp_filter has dropped {drops} so far",
         explains=Symptom.NONE if may_be_old_drops else Symptom.CLIENTS_FAIL,
     )
 

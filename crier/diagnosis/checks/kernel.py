@@ -50,16 +50,18 @@ def realtime(survey: Survey) -> Iterator[Finding]:
 
 @check("forwarding", ok="every node forwards packets to its pods", needs=["hosts"])
 def forwarding(survey: Survey) -> Iterator[Finding]:
-    """Report nodes on which IP forwarding is off, for an address family in which Services have addresses."""
+    """Report nodes on which IP forwarding is off, for an address family of VIPs or of the controller."""
     for name, is_ipv6 in (("net.ipv4.ip_forward", False), ("net.ipv6.conf.all.forwarding", True)):
-        if scope := frozenset(vip.address for vip in survey.vips if (":" in vip.address) == is_ipv6):
+        scope = frozenset(vip.address for vip in survey.vips if (":" in vip.address) == is_ipv6)
+        has_controller = any((":" in each.pod.ip) == is_ipv6 for each in survey.cluster.controllers)
+        if scope or has_controller:
             text = f"{name} is 0, so the kernel forwards no packets to pods"
             fault = Finding(
                 "error",
                 text,
                 _advise_sysctl({name: 1}),
                 grade="seen",
-                explains=Symptom.VIP_UNREACHABLE,
+                explains=Symptom.VIP_UNREACHABLE | Symptom.NO_FORWARDING | Symptom.POD_SILENT,
                 scope=scope,
             )
             off = (

@@ -12,6 +12,7 @@ same IP address explain why one of them counts as dead.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
@@ -94,8 +95,8 @@ def down(survey: Survey) -> Iterator[Finding]:
         next_step = advise_checking_kubelet(name)
         if name in survey.cluster.speaker_reports:  # it responds to `crier`, so only its network has failed
             next_step = Remedy("test the network to the other nodes", DOCTOR_COMMAND)
-        subjects, symptom = make_subjects("Node", name), Symptom.NODE_SILENT
-        yield Finding("warning", text, next_step, subjects, grade="possible", about=name, symptom=symptom)
+        fault = Finding("warning", text, next_step, make_subjects("Node", name), grade="possible", about=name)
+        yield replace(fault, symptom=Symptom.NODE_SILENT, explains=Symptom.POD_SILENT)
 
 
 def advise_checking_kubelet(node: str) -> Remedy:

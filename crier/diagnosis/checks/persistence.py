@@ -26,6 +26,11 @@ from crier.ops.remedies import Remedy, node_remedy, tcpdump_remedy
 
 _LIST_BPF_PROGRAMS: Final = "bpftool", "net", "show"
 _KERNEL_REFUSALS: Final = ProblemCode.OLD_KERNEL, ProblemCode.VERIFIER_REFUSES, ProblemCode.KERNEL_REFUSES
+_FRAME_FILTERS: Final = (
+    "the switch drops frames with a foreign source address (IP source guard)",
+    "a hypervisor's stateful firewall, as in Proxmox (docs/install/network.md#hypervisors)",
+    "the nodes are on different LANs",
+)
 _FIXES: Final[Mapping[str, str]] = {
     ProblemCode.NO_CAPABILITY: (
         "add BPF, NET_ADMIN and PERFMON to the capabilities of the speakers' DaemonSet"
@@ -62,12 +67,7 @@ def advise_on_bpf_problem(code: str, node: str, section: str) -> tuple[Grade, Re
         words = "look for a program that takes the frame first"
         return "possible", node_remedy(words, node, *_LIST_BPF_PROGRAMS)
     if code == ProblemCode.SILENT_PEERS:
-        words = (
-            "look for IP source guard, or a hypervisor's stateful firewall "
-            "(Proxmox: docs/install/network.md#hypervisors): "
-            "see whether frames with a TTL below 16 leave and return "
-            f"(docs/operate/troubleshooting.md, {section})"
-        )
+        words = "see whether the test frames, which have a TTL below 16, leave and return"
         # The filter matches the TTL in IPv4 and the hop limit in IPv6.
         return "possible", tcpdump_remedy(words, node, "ip[8] < 16 or ip6[7] < 16")
     return "seen", Remedy(f"docs/operate/troubleshooting.md, section {section}, says what a node needs")
@@ -124,9 +124,11 @@ def _check_feature(
             # A user does not expect that the kernel refuses the BPF program, so that is always a warning.
             finding = Finding(
                 "warning" if code in _KERNEL_REFUSALS else severity,
-                f"{fault}: {why}",
+                fault,
                 remedy,
                 grade=grade,
+                evidence=why,
+                causes=_FRAME_FILTERS if code == ProblemCode.SILENT_PEERS else (),
                 symptom=Symptom.NODE_SILENT if state.silent else Symptom.NONE,
                 suspects=make_subjects("Node", *state.silent),
             )

@@ -64,7 +64,7 @@ def _find_undone_moves(survey: Survey) -> Iterator[tuple[tuple[str, str], Findin
             f"clients got no replies after a move to {node.name}, so the move was undone",
             tcpdump_remedy(words, node.name, "host", owners[key].address),
             grade="possible",
-            evidence=f"that node is avoided until {format_time(latest[node.name])}, except in a failover",
+            evidence=f"until {format_time(latest[node.name])}, that node is only a last resort",
             causes=_CAUSES,
         )
         yield (key, node.name), finding

@@ -27,6 +27,7 @@ from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import metrics_port_of
 from crier.inspect.speaker_documents import PortCheck
+from crier.kube.model.annotations import ALERT_UNANNOUNCED
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy, kubectl, node_remedy
 from crier.ops.text import short_list
@@ -99,9 +100,15 @@ def _explain_no_leader(survey: Survey) -> Finding:
         return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
     # If no speaker responds either, the controller may work, and the API server just cannot reach the pods.
     severity: Severity = "error" if survey.cluster.speaker_reports else "warning"
-    text = f"the controller did not answer: {first.error}"
-    causes = _describe_closed_port(first.pod), no_api, "it hangs", SLOW_WEBHOOK
-    return Finding(severity, text, next_step, grade="possible", causes=causes)
+    return Finding(
+        severity,
+        f"the controller did not answer: {first.error}",
+        next_step,
+        grade="possible",
+        causes=(_describe_closed_port(first.pod), no_api, "it hangs", SLOW_WEBHOOK),
+        symptom=Symptom.NODE_SILENT | Symptom.POD_SILENT,
+        suspects=make_subjects("Node", *(each.pod.node for each in controllers)),
+    )
 
 
 def _describe_closed_port(pod: ProgramPod) -> str:
@@ -112,8 +119,7 @@ def _describe_closed_port(pod: ProgramPod) -> str:
 def speakers(survey: Survey) -> Iterator[Finding]:
     """Report speakers that are missing or do not work, and the Services that suffer from a dead node."""
     if not survey.cluster.speakers:
-        text = f"there is no speaker pod in namespace {survey.cluster.namespace}"
-        yield Finding("error", text, Remedy("install Crier, or select its namespace with -n"), grade="seen")
+        yield _explain_no_speakers(survey)
         return
     # The pods of a node that is away may still work, so its Services are not affected.
     away = {node.name for node in survey.nodes if node.away}
@@ -121,6 +127,18 @@ def speakers(survey: Survey) -> Iterator[Finding]:
         dead = {*fault.subject_names("Node")} - away if fault.symptom & Symptom.NODE_DOWN else ()
         services = _find_affected_services(survey, dead) if dead else ()
         yield replace(fault, subjects=(*fault.subjects, *make_subjects("Service", *services)))
+
+
+def _explain_no_speakers(survey: Survey) -> Finding:
+    if not survey.cluster.needs_speakers:
+        return Finding("ok", "no speaker runs, and none is needed: other programs announce all pools")
+    text = f"there is no speaker pod in namespace {survey.cluster.namespace}"
+    remedy = Remedy(
+        "install Crier, or select its namespace with -n; "
+        f'if another program announces a pool, annotate it with {ALERT_UNANNOUNCED}: "false"'
+    )
+    vips = make_subjects("Address", *(vip.address for vip in survey.vips if not vip.is_announced_elsewhere))
+    return Finding("error", text, remedy, vips, grade="seen")
 
 
 def _find_affected_services(survey: Survey, dead: Container[str]) -> Iterator[str]:
@@ -190,12 +208,12 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
         return None
     was_tested = any(port.node_answers is not None for port in ports)  # older speakers try no further ports
     is_silent_on_all_ports = was_tested and not any(port.node_answers for port in ports)
-    causes = ["it has no power", "its network cable or switch port"]
+    causes = ["it has no power", "its network cable or switch port has failed"]
     if is_silent_on_all_ports and node.away:  # an away node replies to pings, so it has power
-        text = "answers on no port, only to pings: it is cut off from the network of the nodes"
+        text = "it is cut off from the network of the nodes: it answers on no port, only to pings"
         causes = ["one of its cables or switch ports", "a firewall"]
     elif is_silent_on_all_ports:
-        text = "answers on no port: it is down, or cut off from the network"
+        text = "it is down, or cut off from the network: it answers on no port"
     elif not was_tested and not node.away and not pod.terminating and pod.phase != "Pending":
         text = "is down, or its speaker does not run: no other speaker reaches it"
         causes.append("its speaker does not start")
@@ -208,7 +226,7 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
         grade="possible",
         causes=tuple(causes),
         symptom=Symptom.NODE_SILENT | Symptom.NODE_DOWN if was_tested else Symptom.NODE_SILENT,
-        explains=Symptom.SPLIT_BRAIN | Symptom.NO_ARP_REPLY | Symptom.PORT_FAILS | Symptom.PODS_FAIL,
+        explains=(Symptom.VIP_UNREACHABLE & ~Symptom.CLIENTS_FAIL) | Symptom.SPLIT_BRAIN | Symptom.POD_SILENT,
     )
 
 
@@ -245,6 +263,7 @@ def _explain_silent_speaker(survey: Survey, node: NodeLine, pod: ProgramPod) -> 
             finding,
             remedy=advise_checking_kubelet(node.name),
             evidence="the node still replies to pings" if node.away else "the node is not ready",
+            explains=Symptom.POD_SILENT,
             causes=("the speaker has crashed", "all programs on the node hang, its pods too"),
         )
     return replace(finding, causes=(_describe_closed_port(pod), "it hangs", SLOW_WEBHOOK))

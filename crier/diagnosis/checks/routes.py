@@ -152,10 +152,11 @@ def _explain_no_route(nodes: Sequence[str], addresses: Sequence[str]) -> Finding
     text = f"{short_list(nodes)} {have} no route back to clients in the subnet of {short_list(addresses)}"
     return Finding(
         "warning",
-        f"{text}, unless it is in another routing table",
+        text,
         node_remedy("look for a route to your clients", nodes[0], "ip", "route", "show", "table", "all"),
         make_subjects("Address", *addresses),
         grade="possible",
+        evidence="only the main routing table was checked",
         causes=("the pool is in no subnet of the nodes",),
         explains=Symptom.VIP_UNREACHABLE,
     )

@@ -82,10 +82,6 @@ def explain_owner_outside_subnet(owner: str, subnet: str, node_in_subnet: str) -
     return step_finding(StepName.SUBNET, "warning", text, grade="seen")
 
 
-def explain_no_speakers() -> Finding:
-    return step_finding(StepName.SPEAKERS, "error", "there is no speaker pod", grade="seen")
-
-
 def check_spare_candidate(*, candidates: int, working: int) -> Finding:
     """Say how many candidates can serve the Service.  Warn if faults have left none for a failover."""
     severity: Severity = "warning" if working < min(candidates, 2) else "ok"

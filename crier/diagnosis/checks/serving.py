@@ -11,7 +11,7 @@ In a speaker's report, `cannot_serve` lists the failed tests.  A finding's `grad
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from crier.diagnosis.checks.links import find_lossy_peers
@@ -53,7 +53,7 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
         case "cut_off":
             return Finding(
                 "error",
-                f"neither hears nor is heard on {interfaces}, {last_resort}",
+                f"no ARP or NDP packet passes in either direction on {interfaces}, {last_resort}",
                 Remedy("check the VLAN of its port on the switch"),
                 grade="seen",
                 evidence="other nodes hear each other there",
@@ -63,13 +63,13 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
         case "unheard":
             return Finding(
                 "warning",
-                f"other nodes got no replies from it on {interfaces}, {last_resort}",
+                f"other nodes got no ARP or NDP replies from it on {interfaces}, {last_resort}",
                 tcpdump_remedy("see whether their ARP or NDP requests arrive", "that node", "arp or icmp6"),
                 grade="possible",
-                evidence="it tries again by itself, and ever later while the fault lasts",
+                evidence="it repeats the test, at growing intervals",
                 causes=(
-                    "a Wi-Fi chip drops ARP requests for other addresses",
                     "the switch drops its replies",
+                    "a Wi-Fi chip drops ARP requests for other addresses",
                 ),
                 symptom=Symptom.CUT_OFF,
                 explains=Symptom.NO_ARP_REPLY,
@@ -94,23 +94,32 @@ def failed_tests(survey: Survey) -> Iterator[Finding]:
         failing = sorted(survey.cluster.failing_vips[node])
         owned = {vip.address for vip in survey.vips if vip.owner == node}
         stuck, rest = sorted(owned.intersection(failing)), sorted(owned.difference(failing))
-        kept = {"had to stay although they fail": stuck, "still there, working or untestable": rest}
+        kept = {"it keeps these, although they fail": stuck, "it keeps these, which have not failed": rest}
         yield Finding(
             "error" if stuck else "warning",
-            f"test SYNs to {short_list(failing) or 'VIPs'} fail through it, but work through another node",
+            f"test connections to {short_list(failing) or 'VIPs'} fail through it, but work through others",
             tcpdump_remedy("see where they end", node, *(("host", failing[0]) if failing else ("tcp",))),
             (*make_subjects("Node", node), *make_subjects("Address", *stuck)),
             grade="possible",
             about=node,
             evidence="; ".join(f"{words}: {short_list(vips)}" for words, vips in kept.items() if vips),
-            causes=(
-                "a firewall (FORWARD) or ip_forward=0 stops the packets",
-                "kube-proxy's rules are flushed, or stale without the API server",
-                "its routes to the pods are missing",
-                "its own pods of a Local Service fail",
-            ),
-            symptom=Symptom.NODE_SILENT,
+            causes=tuple(_list_causes(survey, node, failing)),
+            symptom=Symptom.NODE_SILENT | Symptom.NO_FORWARDING,
+            explains=Symptom.PODS_FAIL | Symptom.POD_SILENT,
         )
+
+
+def _list_causes(survey: Survey, node: str, failing: Sequence[str]) -> Iterator[str]:
+    """Yield why connections may fail through a node.  The check `forwarding` finds ip_forward=0."""
+    cluster = survey.cluster
+    yield "its firewall drops forwarded packets (the chain FORWARD)"
+    if node not in cluster.host_reports:
+        yield "it has ip_forward=0"
+    yield "it has no routes to the pods"
+    yield "its kube-proxy has lost its rules, or cannot reach the API server"
+    keys = (key for address in failing for key in cluster.services_by_vip.get(address, ()))
+    if all(cluster.services[key].has_local_policy for key in keys):
+        yield "its own pods of these Services fail"
 
 
 @check("other-hosts", needs=["ipaddresspools"])

@@ -8,21 +8,19 @@ The ARP requests are sent by the data plane.  It reports the time of each VIP's 
 
 from __future__ import annotations
 
-import errno
 import socket
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from ipaddress import ip_address
 from itertools import chain, cycle, islice, zip_longest
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 import trio
 
 from crier.inspect.lan_document import LanConnection, select_ports
-from crier.inspect.move_tests import Verdict
 from crier.inspect.port_ranges import sort_main_ports_first
-from crier.inspect.speaker_documents import Connection
+from crier.inspect.speaker_documents import NO_ROUTE, Connection
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.addresses import parse_valid_addresses
@@ -51,22 +49,6 @@ _RECEIVE_ERRORS: Final = {4: (socket.IPPROTO_IP, 11), 6: (socket.IPPROTO_IPV6, 2
 MAX_PODS: Final = 12
 MAX_POD_TESTS: Final = 32
 """Largest number of connections to pods, for all ports and IP families together."""
-
-
-class PortResult(NamedTuple):
-    """The result of a test of one port.  It is untested if this node has no route to the address, because the
-    node can serve clients all the same.
-    """
-
-    verdict: Verdict
-    error: str = ""
-
-    @classmethod
-    def of(cls, problem: OSError | None) -> PortResult:
-        if problem is None:
-            return cls(Verdict.PASSED)
-        has_route = problem.errno != errno.ENETUNREACH
-        return cls(Verdict.FAILED if has_route else Verdict.UNTESTED, explain(problem))
 
 
 def find_vips_to_query(statuses: Iterable[VipStatus], now: float) -> list[str]:
@@ -111,17 +93,18 @@ async def try_connections(
         return ()
     if not sends_datagrams:
         current = replace(current, ports=tuple(port for port in current.ports if port.protocol == "TCP"))
-    results: dict[Connection, PortResult] = {}
+    errors: dict[Connection, str] = {}
 
     async def attempt(target: Connection) -> None:
         send = try_connect if target.protocol == "TCP" else try_datagram
-        results[target] = await send(target.address, target.port)
+        errors[target] = await send(target.address, target.port)
 
     targets = find_targets(current, slices, node)
     # The tests start one by one, and run concurrently.  UDP goes first, because it takes longest.
     await run_paced(attempt, sorted(targets, key=lambda target: target.protocol == "TCP"))
-    tried = (target for target in targets if results[target].verdict is not Verdict.UNTESTED)
-    return tuple(msgspec.structs.replace(target, error=results[target].error) for target in tried)
+    # A node can serve clients without a route to the VIP, but not without one to the pods.
+    tried = (target for target in targets if target.is_to_pod or errors[target] != NO_ROUTE)
+    return tuple(msgspec.structs.replace(target, error=errors[target]) for target in tried)
 
 
 async def _read_service(api: Api, service: str) -> tuple[Service, list[EndpointSlice]]:
@@ -231,13 +214,13 @@ def _find_pods(
                 yield endpoint, pod
 
 
-async def try_connect(address: str, port: int) -> PortResult:
-    """Test whether a TCP port accepts a SYN."""
-    return PortResult.of(await find_connect_error(address, port, CONNECT_TIMEOUT, half_open=True))
+async def try_connect(address: str, port: int) -> str:
+    """Test whether a TCP port accepts a SYN.  Return the error, or ""."""
+    return explain(await find_connect_error(address, port, CONNECT_TIMEOUT, half_open=True))
 
 
-async def try_datagram(address: str, port: int) -> PortResult:
-    """Send an empty datagram, which the application receives.  The port passes if no error comes back."""
+async def try_datagram(address: str, port: int) -> str:
+    """Send an empty datagram, which the application receives.  Return the error that comes back, or ""."""
     with trio.socket.socket(find_family(address), trio.socket.SOCK_DGRAM) as sock:
         sock.setsockopt(*_RECEIVE_ERRORS[ip_address(address).version], 1)
         try:
@@ -246,5 +229,5 @@ async def try_datagram(address: str, port: int) -> PortResult:
             with trio.move_on_after(DATAGRAM_TIMEOUT):
                 await sock.recv(1)
         except OSError as problem:
-            return PortResult.of(problem)
-    return PortResult(Verdict.PASSED)
+            return explain(problem)
+    return ""

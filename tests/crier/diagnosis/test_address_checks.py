@@ -112,9 +112,8 @@ def test_a_router_that_answers_queries_is_named() -> None:
     state = with_host(cluster(), "iris2", routes=routes(LAN))
     state = with_report(state, answered_by=("iris1", MAC), anomaly="answered_twice")
     check = only_problem(doctor_checks(state), "duplicates")
-    assert (
-        check.text == f"{WEB} (default/web): replies also name router 10.20.30.254 ({MAC}), as iris1 reports"
-    )
+    router = f"router 10.20.30.254 ({MAC})"
+    assert check.text == f"{WEB} (default/web): {router} also replies for it, as seen from iris1"
 
 
 def test_a_node_that_answers_is_no_other_host() -> None:
@@ -128,7 +127,7 @@ def test_a_vip_that_the_node_has_no_route_back_to() -> None:
     # kube-proxy's route to the VIP itself leads to no client.
     itself = KernelRoute(f"{WEB}/32", "kube-ipvs0")
     check = only_problem(doctor_checks(with_host(cluster(), "iris1", routes=(away, itself))), "routes")
-    assert check.text.startswith(f"iris1 has no route back to clients in the subnet of {WEB}, unless")
+    assert check.text.startswith(f"iris1 has no route back to clients in the subnet of {WEB}; only")
     # A host route to a neighbor of the VIP is enough.
     router = KernelRoute("10.20.30.254/32", "net1")
     assert worst_states(doctor_checks(with_host(cluster(), "iris1", routes=(away, router))))["routes"] == "ok"

@@ -119,7 +119,9 @@ def test_failover_by_gossip_without_persistence_is_reported(keeping: KeepingStat
 
 
 def test_status_names_the_nodes_that_stay_outbid() -> None:
-    (finding,) = (each for each in diagnose(routed("true", med=6, held_down=True)) if "outbid" in each.text)
+    (finding,) = (
+        each for each in diagnose(routed("true", med=6, held_down=True)) if "worse MED" in each.text
+    )
     assert (finding.severity, finding.about) == ("warning", "iris2, iris3")
 
 

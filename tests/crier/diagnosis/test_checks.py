@@ -175,7 +175,7 @@ def test_a_closed_port_is_no_dead_node() -> None:
     blocked = {(asker, "iris3"): SILENT for asker in ("iris1", "iris2")}
     faults = gossip_problems(with_gossip_ports(cluster(), blocked))
     assert faults.keys() == {"gossip-tcp", "gossip-udp"}
-    assert "iris3 does not answer iris1, iris2 on TCP and UDP port 7946, only on" in faults["gossip-tcp"].text
+    assert "iris3 does not answer iris1, iris2 on TCP and UDP port 7946 (no" in faults["gossip-tcp"].text
     assert faults["gossip-tcp"].advice.startswith("open TCP and UDP port 7946 on iris3")
     assert faults["gossip-udp"].text == faults["gossip-tcp"].text, "it is one problem"
     assert len(overview(with_gossip_ports(cluster(), blocked)).problems) == 1
@@ -192,7 +192,7 @@ def test_a_speaker_with_another_port_is_named_and_not_the_others() -> None:
     state = with_gossip_ports(cluster(), pairs)
     (rejected,) = overview(state).problems
     assert rejected.text.startswith("iris2 does not answer")
-    assert "its speaker has the port open, so a firewall" in rejected.text
+    assert "its speaker listens, so a firewall" in rejected.text
     (problem,) = overview(with_own_member(state, "iris2", port=7947)).problems
     assert problem.text.endswith("its speaker uses port 7947")
     assert "METALLB_ML_BIND_PORT" in problem.remedy

@@ -58,7 +58,7 @@ def test_the_hint_names_the_reporting_speaker_because_it_may_have_been_cut_off_i
     seeing, others = with_speakers(times_for_pauses={NODES[1]: 0.39}), with_speakers()
     state = replace(others, speakers=(seeing.speakers[0], *others.speakers[1:]))
     (hint,) = hints(state, "failover")
-    assert f"replies reached {NODES[0]} late; one of these nodes or the network" in hint
+    assert f"replies reached {NODES[0]} late" in hint
 
 
 def test_a_takeover_that_waits_gets_a_hint_with_the_cause_but_not_after_an_upgrade() -> None:

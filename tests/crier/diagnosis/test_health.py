@@ -113,21 +113,21 @@ def test_replies_that_reach_no_node_reach_no_client() -> None:
     result = judge({"n2": silent, "n3": silent})
     assert result.health == "unanswered"
     assert result.cause
-    assert result.note == "n2, n3 get no answer from n1"
+    assert result.note == "n2, n3 get no ARP reply from n1"
     assert result.cause.about == "n1"
-    assert "port security" in result.cause.details
+    assert "port security" in result.cause.causes[1]
 
     result = judge({"n2": silent})
     assert result.health == "anomaly"
     assert result.cause
-    assert result.cause.text == "n2 gets no answer from n1, but n3 does"
+    assert result.cause.text == "n2 gets no ARP reply from n1, but n3 does"
     assert result.cause.remedy.words == "see whether the requests of n2 arrive; on n1"
 
 
 def test_the_report_of_a_node_that_is_cut_off_does_not_count() -> None:
     silent = {"anomaly": "unanswered", "answered_by": ()}
     assert judge({"n2": silent}, cut_off={"n2"}).health == "ok"  # n2 knows that it has lost the LAN
-    assert judge({"n2": silent, "n3": silent}, cut_off={"n2"}).note == "n3 gets no answer from n1"
+    assert judge({"n2": silent, "n3": silent}, cut_off={"n2"}).note == "n3 gets no ARP reply from n1"
 
 
 def test_an_ipv6_query_can_get_lost_before_it_arrives() -> None:
@@ -138,7 +138,7 @@ def test_an_ipv6_query_can_get_lost_before_it_arrives() -> None:
         Observations(address="fd00::200", now=NOW, reports=reports, reporting_nodes=frozenset(NODES))
     )
     assert result.cause
-    assert "MLD" in result.cause.details
+    assert "MLD" in result.cause.causes[0]
 
 
 @pytest.mark.parametrize(("host", "about"), [(STRANGER, f"host {STRANGER}"), ("n3", "n3")])
@@ -173,7 +173,7 @@ def test_a_reply_instead_of_the_owners_is_a_stale_cache(
 ) -> None:
     cause = judge(reports).cause
     assert cause
-    assert cause.text.startswith("the network has not learned the move to n1")
+    assert cause.text.startswith("a switch or router has missed the move to n1")
     assert cause.text.endswith(cached)
     assert not cause.about, "no host is accused"
 
@@ -182,7 +182,7 @@ def test_an_interface_that_no_node_has() -> None:
     lacks = {"missing_interfaces": True, "wanted_interfaces": ("eth9",)}  # as the L2Advertisement names it
     result = judge({"n1": lacks})
     assert result.health == "unanswered"
-    assert result.note == "n1 has no interface eth9; no host answers"
+    assert result.note == "n1 has no interface eth9, so no host answers"
     assert result.cause
     assert "spec.interfaces" in str(result.cause.remedy)
     others = {"n2": {"owner": "n2", **lacks}, "n3": {"owner": "n2"}}
@@ -272,7 +272,7 @@ def test_pods_that_do_not_answer_the_owner_are_named() -> None:
     )
     result = judge(connections={"n1": (Connection(VIP, 80), *pods)})
     assert result.health == "unserved"
-    assert result.note.startswith("the address reaches n1, but pods on n3 do not answer there")
+    assert result.note.startswith("the address reaches n1, but pods on n3 do not answer it")
     assert result.cause
     assert result.cause.causes == ("the network or a network policy between n1 and n3", "the pods there")
 
@@ -297,7 +297,7 @@ def test_the_network_stays_a_cause_until_a_packet_has_crossed_it(
 
 def test_a_second_responder_or_owner_changes_the_health() -> None:
     result = judge({"n2": {"answering": True}})
-    assert (result.health, result.note) == ("several", "n1, n2 answer")
+    assert (result.health, result.note) == ("several", "several nodes answer ARP or NDP: n1, n2")
     result = judge({"n2": {"claimed_by": STRANGER}})  # that host has sent ARP from the VIP
     assert result.health == "conflict"
     assert judge(node_with_address=NodeAddress("n2", "eth0")).health == "conflict"  # its own address

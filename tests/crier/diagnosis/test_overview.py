@@ -75,7 +75,7 @@ def test_a_vip_without_the_interfaces_that_the_advertisement_names_is_unanswered
     )
     vip = only_vip(overview(state))
     assert (vip.health, vip.answering) == ("unanswered", ())
-    assert vip.note == f"{owner} has no interface eht0; no host answers"
+    assert vip.note == f"{owner} has no interface eht0, so no host answers"
 
 
 def test_a_vip_that_another_node_answers_for_is_moving() -> None:
@@ -114,7 +114,7 @@ def test_a_speaker_says_why_its_gossip_does_not_run() -> None:
     broken, working = DataPlaneStatus(gossip_problem="the port is in use"), DataPlaneStatus()
     state = change_documents(cluster(), dataplane=lambda node: broken if node == "iris1" else working)
     (problem,) = overview(state).problems
-    assert "its gossip does not run: the port is in use" in problem.text
+    assert "its gossip does not run; the port is in use" in problem.text
 
 
 def test_another_host_with_the_address_is_a_conflict() -> None:
@@ -190,7 +190,7 @@ def test_a_vip_whose_route_no_router_has_is_an_error() -> None:
 
     summary = overview(with_sessions(state, **dict.fromkeys(NODES, WITHOUT_IPV6)))
     assert [(vip.health, vip.bgp_nodes) for vip in summary.vips] == [("ok", NODES), ("unanswered", ())]
-    assert "no router has its route; iris1: the session with tor does not carry" in summary.vips[1].note
+    assert "no router has its route (iris1: the session with tor does not carry" in summary.vips[1].note
     assert not summary.healthy
 
     summary = overview(with_sessions(state, iris1=ESTABLISHED, iris2=PREFIX_LIMIT, iris3=PREFIX_LIMIT))
@@ -250,7 +250,7 @@ def test_bfd_that_does_not_come_up_is_a_problem() -> None:
     summary = overview(with_sessions(cluster(), iris1=NO_BFD, iris2=ESTABLISHED, iris3=ESTABLISHED))
     (problem,) = summary.problems
     assert (problem.severity, problem.about) == ("warning", "iris1")
-    assert problem.text == "the session with tor: BFD is Down: no BFD packet has arrived"
+    assert problem.text == "the session with tor: BFD is Down; no BFD packet has arrived"
 
 
 class CountingTuple(tuple):  # type: ignore[type-arg]  # noqa: SLOT001

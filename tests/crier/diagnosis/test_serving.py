@@ -28,8 +28,8 @@ from tests.speaker.controlplane.builders import ad_object, on_node
 @pytest.mark.parametrize(
     ("reason", "severity", "words"),
     [
-        ("cut_off", "error", "neither hears nor is heard on eth0"),
-        ("unheard", "warning", "got no replies from it on eth0"),
+        ("cut_off", "error", "in either direction on eth0"),
+        ("unheard", "warning", "got no ARP or NDP replies from it on eth0"),
         ("interface_missing", "note", "has no interface eth0"),
     ],
 )
@@ -71,8 +71,8 @@ def test_a_node_that_fails_test_syns_is_named_with_the_vips_that_stay(owner: str
     (finding,) = problems(with_failing_node(state))
     assert (finding.about, finding.severity) == ("iris1", severity)
     assert "FORWARD" in str(finding)
-    assert "untestable: 10.20.30.2" in finding.evidence
-    assert (f"had to stay although they fail: {WEB}" in finding.evidence) == (owner == "iris1")
+    assert "not failed: 10.20.30.2" in finding.evidence
+    assert (f"keeps these, although they fail: {WEB}" in finding.evidence) == (owner == "iris1")
     assert not problems(with_failing_node(state, "deleted"))
 
 

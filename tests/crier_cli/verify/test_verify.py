@@ -112,7 +112,7 @@ def test_speakers_that_do_not_answer_or_do_not_reach_each_other() -> None:
     (check,) = findings.check_speakers(cluster(silent=["iris2"]))
     assert (check.state, check.about) == ("fail", "iris2")
     assert check.text == "its speaker did not answer: no answer within 8 s"
-    assert "port 9120" in check.details  # the speaker's HTTP port
+    assert "port 9120" in check.message  # the speaker's HTTP port
     assert "logs speaker-iris2" in check.remedy.command
 
 

@@ -20,8 +20,10 @@ import pytest
 import trio
 
 from crier.diagnosis import checks, diagnose
+from crier.diagnosis.causes import rank
 from crier.diagnosis.checks.survey import DeclaredCheck, Survey
 from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects
+from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
@@ -30,9 +32,9 @@ from crier.kube.model.service import ServicePort
 from crier.kube.model.timestamps import format_time
 from crier.ops.containment import Failure
 from crier.ops.remedies import Remedy
-from crier_cli.common.command import Exit
+from crier_cli.common.command import Exit, build_document
 from crier_cli.why import command, service_path
-from crier_cli.why.causes import find_cause, rank
+from lab.faults.agreement import find_contradictions
 from tests.crier.diagnosis.builders import WEB, with_dead_node, with_host, with_same_address
 from tests.crier_cli.builders import AT, NODES, change_documents, cluster, event
 from tests.speaker.controlplane.builders import endpoint, slice_of
@@ -169,6 +171,7 @@ def test_the_error_of_a_check_is_the_first_line(name: str, monkeypatch: pytest.M
     assert not about_web.isdisjoint(error.subjects)
     explanation, status = run_why(state, monkeypatch)
     assert error.text in explanation.conclusion
+    assert not list(find_contradictions(build_document("", overview(state)), build_document("", explanation)))
     assert (explanation.remedy, status) == (str(error.remedy), Exit.WRONG)
     assert not explanation.conclusion.startswith(("It works from", "It works:"))
 
@@ -248,10 +251,6 @@ def test_a_finding_is_weighed_against_working_clients(finding, with_replies, wit
     assert run_why(ON_IRIS1, monkeypatch)[0].conclusion.endswith(with_connection)
 
 
-def test_only_a_failed_step_has_a_cause_and_egress_ranks_last():
-    """`find_cause` returns the finding that explains a step, or else the step itself."""
-    step = replace(ERROR, check="port", symptom=Symptom.PODS_FAIL)
-    dead_node = replace(OF_PODS, grade="possible", symptom=Symptom.NODE_DOWN)
-    assert find_cause(step, [dead_node]) is dead_node
-    assert find_cause(replace(step, severity="skipped"), [dead_node]).severity == "skipped"
+def test_egress_ranks_last():
+    step = replace(ERROR, check="port")
     assert min(replace(ERROR, check="egress"), step, key=rank) is step

@@ -111,7 +111,7 @@ def test_another_host_that_replies_is_named_although_it_accepts_connections() ->
 def test_a_machine_without_a_way_there_finds_no_fault() -> None:
     for found in (why(FAR, 0, sends_arp=False), why(replace(ON_LAN, doubt="it may be another LAN"), 0)):
         assert found.healthy
-        assert found.conclusion.startswith("Not confirmed: other nodes connect to it over the LAN, but ")
+        assert found.conclusion.startswith("Other nodes connect to it over the LAN, but ")
     assert not why(ON_LAN, 0).healthy
     assert why(FAR, 3, sends_arp=False).conclusion == OPENS
 

@@ -41,10 +41,8 @@ def why(*accepted: int, here: int | None = None, state: ClusterState = STATE) ->
 
 def test_the_conclusion_says_what_was_not_tested() -> None:
     result = why(3, 3)
-    assert (
-        result.conclusion
-        == "Not confirmed: other nodes connect to it over the LAN, but no client has tested 10.20.30.1"
-    )
+    assert result.conclusion.summary == "Other nodes connect to it over the LAN, and no fault was found."
+    assert result.conclusion.details == ("Not confirmed: no client has tested 10.20.30.1.",)
     assert result.untested == (
         "requests (the test only opens connections)",
         "no client has tested 10.20.30.1",
@@ -92,7 +90,7 @@ def test_a_known_cause_is_named() -> None:
     (vip,) = vip_lines(STATE)
     tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=2)]}
     (partly,) = ClientPath(STATE, STATE.services["default/web"], vip).judge(tests, None, {}).steps
-    assert [each.name for each in partly.suspects] == ["iris2"], "the sender may have the fault"
+    assert [each.name for each in partly.main_suspects] == ["iris1", "iris2"], "the sender may have the fault"
 
 
 def test_a_failed_test_has_the_remedy_of_its_cause() -> None:
@@ -128,7 +126,7 @@ def test_source_ranges_may_keep_the_nodes_out() -> None:
         result = why(accepted, accepted, state=replace(STATE, services={web.key: web}))
         assert result.healthy
         assert "loadBalancerSourceRanges" in result.untested[1]
-        assert result.conclusion.startswith("Not confirmed: other nodes connect") == bool(accepted)
+        assert result.conclusion.startswith("Other nodes connect") == bool(accepted)
 
 
 def test_the_owner_is_not_blamed_for_the_answers_of_another_host() -> None:

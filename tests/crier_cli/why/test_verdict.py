@@ -93,18 +93,20 @@ def test_each_protocol_needs_proof(
     protocols: str, own: tuple[LocalProbe, ...], clients: dict[str, ClientFlows], verdict: str
 ) -> None:
     result = why(serving(*protocols.split()), *own, **clients)
-    assert (result.verdict, result.conclusion.startswith("It works")) == (verdict, verdict == "works")
+    claims_all = result.conclusion.startswith("It works") and "Not confirmed" not in result.conclusion
+    assert (result.verdict, claims_all) == (verdict, verdict == "works")
 
 
 def test_each_address_needs_proof() -> None:
     result = why(serving("TCP", addresses=(WEB, SECOND)), from_here(3))
     assert result.conclusion.startswith(
-        f"Not confirmed: this machine connects to it, but no client has tested {SECOND}."
+        "It works from this machine on TCP port 80, and no fault was found. "
+        "Not confirmed: no client has tested {SECOND}."
     )
 
 
 def test_only_its_own_client_can_test_udp() -> None:
-    assert why(serving("UDP"), LocalProbe(WEB, ON_LAN)).remedy.startswith("only the application's own client")
+    assert why(serving("UDP"), LocalProbe(WEB, ON_LAN)).remedy.startswith("use the application's own client")
 
 
 def test_only_a_udp_reply_to_a_routed_client_on_an_asymmetric_return_path_is_no_proof() -> None:
@@ -152,7 +154,7 @@ def test_a_dead_node_comes_before_the_connections_to_its_pod(to_pod: tuple[Conne
     state = with_dead_node("iris3", placed={"web": "iris1"})
     state = with_why(state, "iris1", connections=to_pod)
     result = why(state, from_here(2))
-    assert result.conclusion.startswith("It works only in part: iris3: answers on no port: it is down")
+    assert result.conclusion.startswith("It works only in part: iris3: it is down, or cut off")
     assert result.command == "kubectl describe node iris3"
     assert not any("tcpdump" in step.remedy for step in result.steps)
 
@@ -182,14 +184,12 @@ def test_a_node_that_answers_arp_only_on_another_lan_is_named() -> None:
     )
     running = change_documents(replace(state, speakers=state.speakers[:2]), members=members).speakers
     state = replace(state, speakers=(replace(running[0], why=why_document), running[1], state.speakers[2]))
-    assert "iris3: answers on no port, only to pings" in why(state).conclusion
+    assert "iris3: it is cut off from the network of the nodes" in why(state).conclusion
 
 
 def test_replies_may_be_older_than_an_error_of_their_node() -> None:
     result = why(with_host(serving("UDP"), "iris1", sysctls={"all": {"forwarding": 0}}), iris1=UDP_REPLIES)
-    assert result.conclusion.startswith(
-        "Not confirmed: some clients get replies, but iris1: net.ipv4.ip_forward"
-    )
+    assert result.conclusion.startswith("Some clients get replies, but iris1: net.ipv4.ip_forward")
     assert "net.ipv4.ip_forward" in result.untested[-1]
 
 

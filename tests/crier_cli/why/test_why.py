@@ -69,8 +69,7 @@ def test_every_step_is_ok_in_a_healthy_cluster() -> None:
     assert explanation.owner == explanation.nodes[0].node
     assert explanation.healthy
     assert explanation.verdict == "unconfirmed"
-    proof = "a node answers for its address, but no client has tested 10.20.30.1"
-    assert explanation.conclusion == f"Not confirmed: {proof}"
+    assert explanation.conclusion.summary == "A node answers for its address, and no fault was found."
     assert explanation.command == "crier why default/web"
 
 
@@ -161,7 +160,7 @@ def test_a_failed_connection_gets_the_remedy_of_its_cause() -> None:
         )
 
     well = tried("", "works")
-    assert well.conclusion.startswith("Not confirmed: its node accepts its packets, but no client")
+    assert well.conclusion.startswith("Its node accepts its packets, and no fault")
     assert f"10.20.30.1: {owner} serves port 80" in [step.text for step in well.steps]
     broken = tried("no answer within 1 s", "silent")
     assert not broken.healthy
@@ -185,7 +184,7 @@ def test_drops_by_rp_filter_are_a_warning_only_on_the_vips_node() -> None:
     explanation = explain(with_host(state, owner, **strict), web)
     assert [step.step for step in explanation.steps if step.state != "ok"] == ["rp_filter"]
     assert explanation.healthy
-    assert explanation.conclusion.startswith("Not confirmed: a node answers for its address, but the kernel")
+    assert explanation.conclusion.startswith("A node answers for its address, but the kernel")
     assert explanation.command.startswith("sysctl")
 
 
@@ -231,7 +230,7 @@ def test_an_address_that_routers_have_needs_no_layer_2() -> None:
     explanation = explain(routed, routed.services["default/web"])
     assert set(states(explanation).values()) == {"ok"}
     assert "layer 2" not in states(explanation)
-    assert "its routes were sent, but no client has tested" in explanation.conclusion
+    assert "Its routes were sent, and no fault was found. Not confirmed: no client" in explanation.conclusion
     assert "import policy" in explanation.remedy
 
 
@@ -255,11 +254,11 @@ def test_the_routes_that_no_router_has_are_named() -> None:
         explanation = explain(state, state.services["default/web"])
         steps = [step for step in explanation.steps if step.step == "bgp"]
         assert [step.state for step in steps] == expected
-        why = "the session with tor is Active: cannot connect"
+        why = "the session with tor is down, in state Active; cannot connect"
         assert steps[1].text.startswith("iris1")
         assert steps[1].text.endswith(why)
         first = next(node for node in explanation.nodes if node.node == "iris1")
-        assert (first.bgp_peers, first.bgp_objection) == ((), why)
+        assert (first.bgp_peers, first.bgp_objection) == ((), why.partition(";")[0])
 
 
 def test_the_remedy_of_a_shared_fault_is_for_this_service_and_its_node() -> None:

@@ -3,9 +3,10 @@
     python -m tests.e2e.long.faults [NAME ...] [--list] [--routed] [--healthy MINUTES] [--verbose]
 
 Needs root and kubectl.  Each fault is made in a running cluster.  Within 30 s, the first problem of `crier
-status` or the conclusion of `crier why` must be its cause, with the remedy.  The program carries the remedy
-out: if it is a command, exactly this one.  Then the Service must answer, and the tools must no longer report
-the fault.  The output is a table in Markdown.  Ctrl-C ends the program with the results until then.
+status` or the conclusion of `crier why` must be its cause, with the remedy, and the two must not contradict
+each other about the Service.  The program carries the remedy out: if it is a command, exactly this one.  Then
+the Service must answer, and the tools must no longer report the fault.  The output is a table in Markdown.
+Ctrl-C ends the program with the results until then.
 
 `--routed` makes the faults of BGP, with an FRR router.  `--healthy` makes none for some minutes and replaces
 the speakers once, and no tool may report a problem.  `--verbose` shows what a user reads.
@@ -127,7 +128,7 @@ class Examiner:
         return self._stage.serves(fault.service)
 
     async def _find(self, fault: Fault, began: float) -> tuple[Statement | None, str, float]:
-        """Run the tools until one names the fault and none says that all is well.
+        """Run the tools until one names the fault, none says that all is well, and they agree.
 
         Return what it says, what is wrong with that, and the time in seconds.
         """
@@ -143,12 +144,13 @@ class Examiner:
                 if not (fault.is_outside_crier and tool == "status")
                 if not (fault.moves_vip and tool == "why")
             ]
-            content = content if fault.causes_outage else []
-            if named and not content:
+            wrong = [f"`crier {tool}` reports no problem" for tool in content if fault.causes_outage]
+            wrong += report.contradictions
+            if named and not wrong:
                 return named, "too late" if seconds > LIMIT else "", seconds
             if elapsed > LIMIT:
                 self._explain(report)
-                return named, f"`crier {content[0]}` reports no problem" if content else "", seconds
+                return named, next(iter(wrong), ""), seconds
 
     async def _wait_for_end(self, fault: Fault, tool: str) -> float | None:
         """Return the seconds until clients are served and the tool no longer names the fault.

@@ -19,7 +19,7 @@ from typing import Final
 
 from crier.diagnosis.checks.vip.conflicts import explain_other_host
 from crier.diagnosis.checks.vip.stale_cache import STALE_CACHE, explain_stale_cache
-from crier.diagnosis.finding import Finding, Symptom, step_finding
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
@@ -120,6 +120,7 @@ def _explain_several_replies(address: str, kind: str, names: Sequence[str]) -> F
         grade="possible",
         check=StepName.LAN,
         symptom=Symptom.SECOND_RESPONDER,
+        main_suspects=make_subjects("Node", *names),
     )
 
 
@@ -158,6 +159,7 @@ def _explain_no_reply(vip: VipLine, location: ClientLocation) -> Finding:
         causes=causes,
         check=StepName.LAN,
         symptom=Symptom.NO_ARP_REPLY,
+        main_suspects=make_subjects("Node", vip.owner),
     )
 
 

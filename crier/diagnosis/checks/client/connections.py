@@ -75,7 +75,7 @@ class FailureExplainer:
         if fault.severity == "warning":  # some SYNs pass, so no filter blocks the nodes
             return refusal or replace(
                 fault,
-                suspects=make_subjects("Node", *conclusive),
+                main_suspects=make_subjects("Node", node, *conclusive),
                 symptom=fault.symptom | Symptom.CLIENTS_FAIL,
             )
         serves_lan_client = local and port in local.open_ports and not local.location.doubt
@@ -176,6 +176,7 @@ class FailureExplainer:
             grade="possible",
             check=StepName.CLIENT,
             symptom=Symptom.PORT_FAILS,
+            main_suspects=make_subjects("Node", *nodes),
         )
 
 

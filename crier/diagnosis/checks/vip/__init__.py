@@ -2,7 +2,7 @@
 
 `health.judge_health` follows a client's packet, and stops at the first fault:
 
-  stale_cache.py     the network has not learned a move, and answers with another MAC address
+  stale_cache.py     the network has missed a move, and answers with another MAC address
   conflicts.py       another host has the address, too
   unannounced.py     no node may announce it, as without a ready pod (`endpoints.py`) or after
                      an invalid change of the configuration (`refused.py`)

@@ -7,19 +7,26 @@ with its cause, and its row in the table of VIPs.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
+from crier.diagnosis.checks.vip.endpoints import explain_no_ready_pod
 from crier.diagnosis.checks.vip.health import judge_health
 from crier.diagnosis.checks.vip.node_entries import judge_node_entry
 from crier.diagnosis.checks.vip.refused import find_refused_objects
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle, read_obstacles
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.legacy_messages import read_fix
 from crier.diagnosis.node_commands import adapt_commands
+from crier.diagnosis.observations import Observations
 from crier.diagnosis.observer import observe_vips
-from crier.diagnosis.vip_health import VipHealth
-from crier.diagnosis.vips import VipLine, make_vip_line
+from crier.diagnosis.obstacles import Fix
+from crier.diagnosis.vip_health import VipHealth, unhealthy
+from crier.diagnosis.vips import OTHER_PROTOCOL, VipLine, make_vip_line
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import HinderedServices
+from crier.kube.model.endpoints import EndpointSlice, has_usable_endpoint
 from crier.kube.model.states import ServiceStatus
 
 
@@ -38,6 +45,12 @@ def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
     refused = find_refused_objects(cluster) if obstacles else []
     for reported in observe_vips(cluster):
         observed, services = reported, reported.services
+        layer2_nodes = sorted({node for key in services for node in announcing.get(key, ())})
+        if _is_announced_elsewhere(cluster, observed, layer2_nodes, obstacles.get(observed.service)):
+            own_slices = slices.get(observed.service, ()) if has_slices else None
+            vip_health = _judge_announced_elsewhere(cluster, observed.service, own_slices)
+            yield replace(make_vip_line(observed, (), vip_health), protocols=(OTHER_PROTOCOL,)), vip_health
+            continue
         if key := next((key for key in services if key in obstacles), None):
             own_slices = slices.get(key, ()) if has_slices else None
             obstacle = explain_obstacle(cluster, obstacles[key], key, observed.pool, own_slices, refused)
@@ -47,8 +60,32 @@ def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
         vip_health = judge_health(observed)
         if vip_health.cause:
             vip_health = replace(vip_health, cause=adapt_commands(vip_health.cause, cluster))
-        layer2_nodes = {node for key in services for node in announcing.get(key, ())}
-        yield make_vip_line(observed, sorted(layer2_nodes), vip_health), vip_health
+        yield make_vip_line(observed, layer2_nodes, vip_health), vip_health
+
+
+def _is_announced_elsewhere(
+    cluster: ClusterState,
+    observed: Observations,
+    layer2_nodes: Sequence[str],
+    obstacle: HinderedServices | None,
+) -> bool:
+    """Return whether a VIP's pool allows that Crier leaves it alone, and no advertisement selects it."""
+    is_announced = layer2_nodes or observed.announced_by or observed.route_faults or observed.node_entry
+    if is_announced or not cluster.may_be_announced_elsewhere(observed.pool):
+        return False
+    if obstacle is None:
+        return not cluster.speaker_reports
+    return read_fix(obstacle) in (Fix.ADVERTISE, Fix.ROUTE, Fix.ROUTE_FROM_NODES)
+
+
+def _judge_announced_elsewhere(
+    cluster: ClusterState, key: str, slices: Sequence[EndpointSlice] | None
+) -> VipHealth:
+    """Judge a VIP that another program announces.  Only its pods can be checked, if `slices` were read."""
+    service = cluster.services[key]
+    if slices is not None and service.selector and not has_usable_endpoint(slices):
+        return unhealthy("unserved", explain_no_ready_pod(service, slices, cluster.nodes))
+    return unhealthy("unknown", Finding("skipped", "another program announces it; Crier cannot check that"))
 
 
 def _announcing_nodes(statuses: Iterable[ServiceStatus]) -> dict[str, set[str]]:

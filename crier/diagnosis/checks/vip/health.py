@@ -63,7 +63,7 @@ def _judge_path(observed: Observations) -> VipHealth:
             symptom_between(
                 responders[0],
                 responders[1:],
-                f"{short_list(responders)} answer",
+                f"several nodes answer ARP or NDP: {short_list(responders)}",
                 next_step,
                 Symptom.SPLIT_BRAIN,
             ),
@@ -197,11 +197,12 @@ def _explain_anomaly(
     if hosts := {host for node in testers for host in observed.reports[node].answered_by} - expected:
         cause = _explain_second_responder(observed, owner, min(hosts))
         return unhealthy(
-            "anomaly", cause, f"replies also name {cause.about}, as {short_list(testers)} reports"
+            "anomaly", cause, f"{cause.about} also replies for it, as seen from {short_list(testers)}"
         )
-    note = f"{short_list(testers)} {'gets' if len(testers) == 1 else 'get'} no answer from {owner}"
+    protocol = "NDP" if ":" in observed.address else "ARP"
+    note = f"{short_list(testers)} {'gets' if len(testers) == 1 else 'get'} no {protocol} reply from {owner}"
     if not confirming:
-        return unhealthy("unanswered", _explain_no_reply(observed, owner, testers), note)
+        return unhealthy("unanswered", _explain_no_reply(observed, owner), note)
     note += f", but {short_list(confirming)} {'does' if len(confirming) == 1 else 'do'}"
     next_step = tcpdump_arp_remedy(
         f"see whether the requests of {short_list(testers)} arrive", owner, observed.address
@@ -230,27 +231,25 @@ def _explain_second_responder(observed: Observations, owner: str, host: str) -> 
     return replace(cause, about=host, causes=(*causes, STALE_CACHE))
 
 
-def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]) -> Finding:
+def _explain_no_reply(observed: Observations, owner: str) -> Finding:
     """Return the finding for an owner whose ARP or NDP replies reach no other node."""
-    cut_off = "a port that is cut off or in another VLAN"
     causes = [
         "the switch or hypervisor drops replies for addresses other than the node's own (port security)",
         "Wi-Fi without promiscuous mode",
         STALE_CACHE,
     ]
+    # If the owner reaches other speakers in the VIP's subnet, its switch port works.
+    if owner not in observed.nodes_on_lan:
+        causes.insert(0, "its switch port is cut off or in another VLAN")
     if ":" in observed.address:
-        causes.insert(0, "MLD snooping without a querier")
-    # The owner reaches other speakers in the VIP's subnet, so its switch port works.
-    is_connected = owner in observed.nodes_on_lan
+        causes.insert(0, "the switch does MLD snooping without a querier")
     return Finding(
         "error",
         "its ARP or NDP replies reach no other node",
         tcpdump_arp_remedy("see whether requests arrive and replies leave", owner, observed.address),
         grade="possible",  # only the symptom was observed; `causes` are guesses
         about=owner,
-        tested_from=tuple(testers),
-        ruled_out=(cut_off,) if is_connected else (),
-        causes=tuple(causes) if is_connected else (cut_off, *causes),
+        causes=tuple(causes),
         symptom=Symptom.NO_ARP_REPLY,
         suspects=make_subjects("Node", owner),
     )
@@ -315,4 +314,4 @@ def _explain_missing_interface(observed: Observations, owner: str) -> VipHealth:
         words = f"give {owner} this interface, or leave it out with spec.nodeSelectors"
     remedy = Remedy(words, kubectl_edit_command("l2advertisements", observed.namespace))
     cause = Finding("error", text, remedy, grade="seen", about="L2Advertisement")  # the cause was observed
-    return unhealthy("unanswered", cause, f"{owner} has no interface {names}; no host answers")
+    return unhealthy("unanswered", cause, f"{owner} has no interface {names}, so no host answers")

@@ -21,7 +21,7 @@ from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, symptom_between, unhealthy
-from crier.inspect.speaker_documents import CONNECTION_REFUSED, Connection
+from crier.inspect.speaker_documents import CONNECTION_REFUSED, NO_ROUTE, Connection
 from crier.kube.model.distributions import Distribution
 from crier.ops.remedies import (
     Remedy,
@@ -78,7 +78,7 @@ def _explain_ports(
     by_text: dict[str, tuple[Finding, set[int]]] = {}
     for (_, port), tests in failing.items():
         finding = _explain_pods(observed, node, tests)
-        by_text.setdefault(finding.details, (finding, set()))[1].add(port)
+        by_text.setdefault(str(finding), (finding, set()))[1].add(port)
     yield from (replace(finding, ports=frozenset(ports)) for finding, ports in by_text.values())
     by_error: dict[tuple[str, bool], list[Connection]] = {}
     for test in to_vip:
@@ -120,11 +120,10 @@ def _explain_port(
         causes.insert(0, "another pod does not listen at the targetPort" if pods else NO_LISTENER)
     return Finding(
         "error",
-        f"the address reaches {node}, but {_name_ports(failed)} does not answer there: {failed[0].error}",
+        f"the address reaches {node}, but {_name_ports(failed)} does not answer there ({failed[0].error})",
         next_step,
         grade="possible",
-        tested_from=(node,),
-        ruled_out=(f"port {pods[0].port} of the pods",) if pods and not is_refused else (),
+        evidence=f"the pods answer {node} directly on port {pods[0].port}" if pods and not is_refused else "",
         causes=tuple(causes),
         symptom=Symptom.REFUSED if is_refused else Symptom.PORT_FAILS,
         suspects=make_subjects("Node", node),
@@ -136,7 +135,9 @@ def _explain_pods(observed: Observations, node: str, pods: Sequence[Connection])
     """Return the finding for a node that cannot connect to some or all pods of the Service."""
     failed_pods = [pod for pod in pods if pod.error]
     where = short_list(sorted(pod.node for pod in failed_pods))
-    text = f"the address reaches {node}, but pods on {where} do not answer there: {failed_pods[0].error}"
+    text = f"the address reaches {node}, but pods on {where} do not answer it ({failed_pods[0].error})"
+    if all(pod.error == NO_ROUTE for pod in failed_pods):
+        return _explain_no_route(node, where, failed_pods[0].address)
     network = f"the network or a network policy between {node} and {where}"
     next_step = tcpdump_remedy(
         "see whether the packets arrive", failed_pods[0].node, "host", failed_pods[0].address
@@ -155,6 +156,19 @@ def _explain_pods(observed: Observations, node: str, pods: Sequence[Connection])
         causes = network, "a wrong targetPort"
     cause = symptom_between(node, (pod.node for pod in failed_pods), text, next_step, symptom)
     return replace(cause, causes=causes)
+
+
+def _explain_no_route(node: str, pod_nodes: str, pod: str) -> Finding:
+    """Return the finding for a node whose own kernel, or a router, has no route to pods."""
+    return Finding(
+        "error",
+        f"the address reaches {node}, but {node} has no route to the pods on {pod_nodes}",
+        node_remedy("see where their packets go", node, "ip", "route", "get", pod),
+        grade="possible",
+        causes=("the network plugin has not installed its routes", "the router has no routes to the pods"),
+        symptom=Symptom.PODS_FAIL,
+        main_suspects=make_subjects("Node", node),
+    )
 
 
 def _name_proxy(*, has_kube_proxy: bool) -> str:

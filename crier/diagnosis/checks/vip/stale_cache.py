@@ -14,7 +14,7 @@ from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth
 from crier.ops.remedies import Remedy
 
-STALE_CACHE: Final = "the network has not learned the move"
+STALE_CACHE: Final = "a switch or router has missed the last move (a stale ARP or NDP cache)"
 
 
 def find_stale_cache(observed: Observations) -> VipHealth | None:
@@ -53,7 +53,8 @@ def explain_stale_cache(owner: str, host: str) -> Finding:
     )
     return Finding(
         "error",
-        f"{STALE_CACHE} to {owner}: it answers with the MAC address {f'of {host}' if is_node else host}",
+        f"a switch or router has missed the move to {owner}: "
+        f"it answers with the MAC address {f'of {host}' if is_node else host}",
         Remedy(words if is_node else f"{words}; if {host} was never a node, give that host another address"),
         grade="seen",
         symptom=Symptom.SECOND_RESPONDER,  # two nodes with the same MAC address look the same

@@ -18,6 +18,7 @@ import pytest
 
 from allocator.features.page import html
 from crier.diagnosis.lines import FamilyLine
+from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem
 from tests.allocator.features.page.browser import BROWSER
 from tests.allocator.features.page.builders import overview_with_a_move
@@ -59,7 +60,7 @@ def crowded() -> Overview:
         moves=(*usual.moves, replace(usual.moves[0], service=service, node=LONG)),
         problems=(
             *usual.problems,
-            Problem("info", service, f"is on {LONG}", addresses=(address, "10.0.0.1")),
+            Problem("info", service, Message(f"is on {LONG}"), addresses=(address, "10.0.0.1")),
         ),
     )
 

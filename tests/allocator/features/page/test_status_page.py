@@ -27,6 +27,7 @@ from allocator.features.page.serve import OPTIONS, StatusPage
 from allocator.features.page.timeline import draw, find_announcements
 from crier.diagnosis.history import Move, Outage
 from crier.diagnosis.lines import PoolLine
+from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem, overview
 from crier.diagnosis.vips import VipLine
 from crier.inspect import reader
@@ -87,7 +88,10 @@ def test_the_page_shows_the_cluster() -> None:
 
 
 def test_a_hint_is_not_a_problem() -> None:
-    hint, warning = Problem("info", "VIPs", "are uneven"), Problem("warning", "iris1", "is slow")
+    hint, warning = (
+        Problem("info", "VIPs", Message("are uneven")),
+        Problem("warning", "iris1", Message("is slow")),
+    )
     page = html.page(replace(overview_with_a_move(), problems=(hint,)), "1")
     assert re.findall(r"no problems|(?:Problems|Hints) <small>\d", page) == ["no problems", "Hints <small>1"]
     page = html.page(replace(overview_with_a_move(), problems=(warning, hint)), "1")
@@ -168,7 +172,7 @@ def with_texts(usual: Overview, one: str, two: str, three: str) -> Overview:
     pool = PoolLine(one, (two,), 1, 2, 33.3, True)
     moves = (Move("2027-01-15T07:55:00Z", f"x{one}", "iris1", "layer2", ""),)
     nodes = tuple(replace(node, error=f"!{two}", speaker=three) for node in usual.nodes)
-    problem = Problem("error", one, two)
+    problem = Problem("error", one, Message(two, [f"a{one}"], [three]))
     return replace(
         usual, vips=(vip,), pools=(pool,), moves=moves, nodes=nodes, problems=(problem,), namespace=three
     )

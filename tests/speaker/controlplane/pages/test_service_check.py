@@ -20,7 +20,6 @@ import pytest
 import trio
 
 from crier.inspect.lan_document import MAX_PORTS, LanConnection
-from crier.inspect.move_tests import Verdict
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.endpoints import Endpoint, EndpointPort, EndpointSlice
 from crier.kube.model.service import ServicePort
@@ -119,21 +118,23 @@ async def test_a_cluster_without_kube_proxy_has_no_problem(monkeypatch: pytest.M
 
 async def test_a_connection_shows_whether_a_port_is_served() -> None:
     async def use(port: int) -> None:
-        assert await try_connect("127.0.0.1", port) == (Verdict.PASSED, "")
+        assert await try_connect("127.0.0.1", port) == ""
 
     await serve(OK, use)
     with socket.socket() as bound:  # nothing listens there
         bound.bind(("127.0.0.1", 0))
-        assert await try_connect("127.0.0.1", bound.getsockname()[1]) == (
-            Verdict.FAILED,
-            "Connection refused",
-        )
+        assert await try_connect("127.0.0.1", bound.getsockname()[1]) == "Connection refused"
 
 
-async def test_a_node_without_a_route_shows_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_missing_route_counts_only_for_a_pod(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node behind a router can serve clients of a network to which it has no route itself."""
     monkeypatch.setattr(socket.socket, "connect", MagicMock(side_effect=OSError(errno.ENETUNREACH, "")))
-    assert (await try_connect("127.0.0.1", 80)).verdict is Verdict.UNTESTED
+    targets = [Connection("127.0.0.1", 80), Connection("127.0.0.2", 80, "iris2")]
+    module = "speaker.controlplane.pages.service_check"
+    monkeypatch.setattr(f"{module}._read_service", AsyncMock(return_value=(service("web", "127.0.0.1"), [])))
+    monkeypatch.setattr(f"{module}.find_targets", lambda *_: targets)
+    (result,) = await try_connections(MagicMock(), "default/web", "iris1")
+    assert (result.node, result.error) == ("iris2", "Network is unreachable")
 
 
 def test_a_node_tries_what_its_kube_proxy_would_use() -> None:
@@ -177,8 +178,8 @@ async def test_a_closed_udp_port_is_noticed() -> None:
                 await server.sendto(data, origin)
 
             nursery.start_soon(answer)
-            assert await try_datagram("127.0.0.1", port) == (Verdict.PASSED, "")
-    assert await try_datagram("127.0.0.1", port) == (Verdict.FAILED, "Connection refused")
+            assert await try_datagram("127.0.0.1", port) == ""
+    assert await try_datagram("127.0.0.1", port) == "Connection refused"
 
 
 def test_the_status_page_asks_first_for_the_vips_with_the_oldest_replies() -> None:
