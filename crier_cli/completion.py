@@ -10,23 +10,18 @@ import argparse
 import os
 import re
 import sys
-from contextlib import closing
 from typing import Any, Final
 
 import argcomplete
-import trio
 from argcomplete.completers import FilesCompleter
 from argcomplete.lexers import split_line
 
 from crier.kube import resources
-from crier.kube.errors import ApiError
-from crier.kube.transport import NoCluster
-from crier_cli.common.command import Completing, Exit, Parser, subcommand_parser, usual_namespace
-from crier_cli.common.connection_flags import connect
-from crier_cli.common.dispatch import module_of, split_subcommand
-from crier_cli.common.names import list_names
+from crier_cli.common.dispatch import find_parser, split_subcommand
+from crier_cli.common.exit_status import Exit
+from crier_cli.common.flags import subcommand_parser, usual_namespace
 from crier_cli.common.output import Output
-from crier_cli.common.subcommands import SUMMARIES
+from crier_cli.common.parsers import make_parser
 from crier_cli.main import verbs
 
 KINDS: Final = {
@@ -42,8 +37,7 @@ TIMEOUT: Final = 2.0
 
 
 def main(argv: list[str]) -> int:
-    flags = Parser(prog="crier completion", description=SUMMARIES["completion"])
-    flags.add_argument("shell", choices=("bash", "zsh", "fish"), help="your shell")
+    flags = make_parser("completion")
     Output(sys.stdout).write(argcomplete.shellcode(["crier"], shell=flags.parse_args(argv).shell))
     return Exit.OK
 
@@ -56,11 +50,7 @@ def complete_line() -> None:
     if subcommand in verbs():  # a complete name; its parser expects only the words after that name
         line = re.sub(rf"\s{subcommand}(?=\s)", "", line, count=1)
         os.environ.update(COMP_LINE=line, COMP_POINT=str(len(line)))
-        try:
-            # During a completion, `main` raises `Completing` with its parser before it does anything else.
-            module_of(subcommand).main([])
-        except Completing as stopped:
-            offer(stopped.flags)
+        offer(find_parser(subcommand))
     else:
         flags = subcommand_parser("")  # only the flags that all subcommands share
         flags.add_argument("verb", choices=verbs())
@@ -79,13 +69,11 @@ def _choices(prefix: str, action: argparse.Action, parsed_args: argparse.Namespa
         return list(FilesCompleter()(prefix)) if "FILE" in str(action.metavar or action.dest).upper() else []
     if "kubeconfig" not in parsed_args:  # the subcommand needs no cluster
         return []
+    from crier_cli.common.names import complete_names  # only this kind of Tab needs networking libraries
+
     parsed_args.timeout = TIMEOUT
     given = parsed_args.namespace
     # For Services, -n selects their namespace, unless it names Crier's own.  None lists all namespaces.
     scope = given if kind is resources.SERVICES and given != usual_namespace() else None
-    try:
-        with closing(connect(parsed_args)) as api:
-            names = trio.run(list_names, api, kind, scope)
-    except (NoCluster, ApiError):
-        return []
+    names = complete_names(parsed_args, kind, scope)
     return [f"{each.namespace}/{each.name}" if "/" in prefix else each.name for each in names]

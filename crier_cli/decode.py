@@ -12,7 +12,7 @@ import math
 import sys
 from typing import Final
 
-from crier_cli.common.command import Exit, stop_if_tab_completing
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Output
 from crier_cli.wire import dissect
 from crier_cli.wire.history import CaptureHistory
@@ -31,14 +31,22 @@ show only gossip.
 
 
 def main(argv: list[str]) -> int:
-    parser: argparse.ArgumentParser = Parser(prog="crier")
+    options = _make_parsers()[0].parse_args(["decode", *argv])
+    options.program = "crier decode"
+    return decode.run(options, _show_capture)
+
+
+def make_parser() -> argparse.ArgumentParser:
+    return _make_parsers()[1]
+
+
+def _make_parsers() -> tuple[argparse.ArgumentParser, argparse.ArgumentParser]:
+    """Return the parser of `crier`, and that of `decode`, which the library adds to it."""
+    parser = Parser(prog="crier")
     subparsers = parser.add_subparsers(required=True)
     decode.add_parser(subparsers)
     subparsers.choices["decode"].description = DESCRIPTION
-    stop_if_tab_completing(subparsers.choices["decode"])
-    options = parser.parse_args(["decode", *argv])
-    options.program = "crier decode"
-    return decode.run(options, _show_capture)
+    return parser, subparsers.choices["decode"]
 
 
 def _show_capture(file: io.BufferedReader, wire: Wire, options: argparse.Namespace) -> int:

@@ -5,9 +5,11 @@ The package `lab` has the demo.
 
 from __future__ import annotations
 
+import argparse
 import sys
+from importlib.util import find_spec
 
-from crier_cli.common.command import Exit, stop_if_tab_completing
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Output
 
 
@@ -18,11 +20,18 @@ def main(argv: list[str]) -> int:
         return Exit.USAGE
     try:
         from lab.demo.command_line import main as run_demo
-        from lab.demo.command_line import parser
     except ModuleNotFoundError as error:
         if error.name != "lab":
             raise
         Output(sys.stderr).say("crier demo: the demo is not in this image; run `make demo` in a checkout")
         return Exit.USAGE
-    stop_if_tab_completing(parser())
     return run_demo(argv)
+
+
+def make_parser() -> argparse.ArgumentParser:
+    """Return the parser of the demo, or one without flags where it cannot run."""
+    if sys.platform != "linux" or not find_spec("lab"):
+        return argparse.ArgumentParser()
+    from lab.demo.command_line import parser
+
+    return parser()

@@ -29,13 +29,12 @@ from crier.kube.errors import ApiError
 from crier.ops.remedies import Remedy
 from crier_cli.common import tables
 from crier_cli.common.cluster import has_missing_data, read_cluster_best_effort
-from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.command import Command, run_subcommand
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
+from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import DIAGNOSIS, waiting_for
 
-EPILOG: Final = """\
-Each check is ok, warn, fail or skipped.  The exit status is 1 if a check fails.
-"""
 ORDER: Final = ("fail", "warn", "skipped", "ok")
 """The states of checks, in the order in which they are printed."""
 
@@ -115,7 +114,7 @@ class Report:
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("doctor", epilog=EPILOG)
+    flags = make_parser("doctor")
     return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 

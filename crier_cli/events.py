@@ -11,8 +11,10 @@ from crier.inspect.objects import Event
 from crier.inspect.reader import ReadOptions
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster, require_kinds
-from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.command import Command, run_subcommand
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
+from crier_cli.common.parsers import make_parser
 
 OPTIONS: Final = ReadOptions(kinds=frozenset({"events"}), speakers=False)
 WIDE: Final = 120
@@ -31,9 +33,7 @@ class Events:
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("events")
-    flags.add_argument("service", nargs="?", metavar="[NAMESPACE/]NAME", help="only Events about this object")
-    flags.add_argument("--warnings", action="store_true", help="only Events of type Warning")
+    flags = make_parser("events")
     return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 

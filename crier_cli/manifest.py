@@ -10,7 +10,6 @@ They describe one VIP with `--vip`, or several in `--vips-file`; the machines' g
 
 from __future__ import annotations
 
-import argparse
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -20,37 +19,19 @@ import yaml
 
 from bgp_lite.host.health_checks import CommandCheck
 from crier.ops.settings.flags import SettingsError, flag_names, undo_typographic_dashes
-from crier_cli.common.command import Exit, Parser, stop_if_tab_completing
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Output
-from crier_cli.common.subcommands import SUMMARIES
+from crier_cli.common.parsers import make_parser
 from speaker.standalone.settings import Settings, VipSettings, explain_empty_check, find_without_effect, parse
 
 API_SERVER_CHECK: Final = "https://127.0.0.1:6443/livez"
 API_SERVER_KEY: Final = "/etc/kubernetes/crier-key"
 SYSTEMD_KEY: Final = "/etc/crier/key"
 IMAGE_PYTHON: Final = "/usr/bin/python3.11"
-DESCRIPTION: Final = """
-api-server   a static pod for the nodes of a Kubernetes control plane
-systemd      a systemd unit for any other machine
-
-All other flags are those of the speaker (crier-speaker --vip= --help), such as
---vip, --peers, --check and --key-file.
-"""
 
 
 def main(argv: list[str]) -> int:
-    parser = Parser(
-        prog="crier manifest",
-        description=f"{SUMMARIES['manifest']}\n{DESCRIPTION}",
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-        allow_abbrev=False,
-    )
-    parser.add_argument("kind", choices=("api-server", "systemd"), help="a static pod, or a systemd unit")
-    parser.add_argument("--image", help="image of the static pod; api-server needs it")
-    # A path on another system means nothing to the machines.
-    program = Path(sys.executable).with_name("crier-speaker") if sys.platform == "linux" else "crier-speaker"
-    parser.add_argument("--program", default=str(program), help="program of the unit")
-    stop_if_tab_completing(parser)
+    parser = make_parser("manifest")
     options, flags = parser.parse_known_args(undo_typographic_dashes(argv))
     is_pod = options.kind == "api-server"
     given = flag_names(argv)

@@ -19,8 +19,10 @@ from crier.inspect.reader import ReadOptions
 from crier.policy.taken_addresses import merge_unexpired_taken, taken_expires_at
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster, require_kinds
-from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.command import CliError, Command, run_subcommand
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
+from crier_cli.common.parsers import make_parser
 
 OPTIONS: Final = ReadOptions(
     kinds=frozenset({"ipaddresspools", "services", "leases", "nodes"}), speakers=False
@@ -86,8 +88,7 @@ class Pools:
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("pools")
-    flags.add_argument("pool", nargs="?", metavar="POOL", help="only this pool, with its allocated addresses")
+    flags = make_parser("pools")
     return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 

@@ -12,7 +12,6 @@ replies after a move, the controller undoes it.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
 
 import trio
 
@@ -27,20 +26,14 @@ from crier_cli.common.cluster import (
     read_cluster,
     require_responding_speaker,
 )
-from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.command import CliError, Command, run_subcommand
 from crier_cli.common.election import has_metallb_election
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
+from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import waiting_for
 from crier_cli.drain import safeguards, steps
 from crier_cli.drain.steps import CheckResult, Moved, Stuck
-
-EPILOG: Final = """\
-Open connections survive a move, except on nodes for which `crier status` reports no connection persistence,
-or with --keep-connections=false.  VIPs stay on the nodes that preferredNodeSelectors prefer.
-A VIP whose ready pods are all on one node goes to that node, and stays there.  VIPs leave cordoned nodes.
-A Service with a port range, or with ClientIP affinity and several pods, stays: a move breaks its sessions.
-After an interruption, run the command again: it continues.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,9 +65,7 @@ class Rebalanced:
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("rebalance", epilog=EPILOG)
-    steps.add_flags(flags)
-    flags.add_argument("--dry-run", action="store_true", help="only show the moves")
+    flags = make_parser("rebalance")
     return run_subcommand(flags.parse_args(argv), flags.prog, run)
 
 

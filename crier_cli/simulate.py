@@ -23,7 +23,7 @@ from crier.election.reason_texts import describe_owner, describe_reason
 from crier.inspect.cluster import ClusterState
 from crier_cli.common import tables
 from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_kinds, require_node
-from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.command import Command, run_subcommand
 from crier_cli.common.election import (
     Election,
     elect,
@@ -31,7 +31,9 @@ from crier_cli.common.election import (
     elect_after_drain,
     elect_after_failure,
 )
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Styled, Table
+from crier_cli.common.parsers import make_parser
 
 REQUIRED: Final = ("endpointslices", "ipaddresspools", "nodes", "services")
 """Kinds of API objects that the simulation needs.  If one cannot be read, `crier simulate` ends with an
@@ -87,14 +89,7 @@ class Simulation:
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("simulate")
-    flags.add_argument(
-        "action",
-        choices=("cordon", "drain", "fail"),
-        help="cordon the node, hand over all its addresses, or lose the node and its pods",
-    )
-    flags.add_argument("node", metavar="NODE", help="the node to which it happens")
-    flags.add_argument("--all", action="store_true", help="also show Services that do not move")
+    flags = make_parser("simulate")
     return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 

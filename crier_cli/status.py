@@ -14,8 +14,10 @@ from crier.diagnosis.overview import Overview, Problem, overview
 from crier.inspect.reader import ReadOptions
 from crier_cli.common import tables
 from crier_cli.common.cluster import has_missing_data, read_cluster
-from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.command import Command, run_subcommand
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Styled
+from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import DIAGNOSIS, waiting_for
 
 MAX_PROBLEMS: Final = 6
@@ -27,8 +29,7 @@ MAX_MOVES: Final = 3
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("status", watch=True)
-    flags.add_argument("--all", action="store_true", help="show every problem, node, VIP and move")
+    flags = make_parser("status")
     return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 

@@ -32,7 +32,9 @@ from crier.kube.model.timestamps import format_time
 from crier.kube.resources import Resource
 from crier.ops.logs import SECRET_TEXT
 from crier.ops.text import escape_and_cut
-from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.command import CliError, Command, run_subcommand
+from crier_cli.common.exit_status import Exit
+from crier_cli.common.parsers import make_parser
 from crier_cli.doctor import examine
 
 MAX_LOG: Final = 4 * 1024 * 1024
@@ -72,10 +74,7 @@ class SupportBundle:
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("support-bundle")
-    flags.add_argument(
-        "--output", type=Path, metavar="FILE", help="default: crier-support-TIME.tar.gz in this directory"
-    )
+    flags = make_parser("support-bundle")
     options = flags.parse_args(argv)
     return run_subcommand(options, flags.prog, show)
 

@@ -23,8 +23,10 @@ from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.node import EXCLUDE_LABEL, MAX_DRAINED
 from crier_cli.common.address_query import require_raw_socket_on
 from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_node
-from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.command import CliError, Command, run_subcommand
 from crier_cli.common.election import elect
+from crier_cli.common.exit_status import Exit
+from crier_cli.common.parsers import make_parser
 from crier_cli.drain import routes, steps
 from crier_cli.drain.steps import CheckResult, DrainMark, Moved, Stuck
 
@@ -50,15 +52,7 @@ class Undrained:
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("undrain")
-    flags.add_argument("node", metavar="NODE", help="the drained node")
-    steps.add_flags(flags)
-    flags.add_argument(
-        "--force",
-        action="store_true",
-        help="remove the excluding label even if `crier drain` did not set it, and let the node have "
-        "addresses even if its speaker does not answer",
-    )
+    flags = make_parser("undrain")
     return run_subcommand(flags.parse_args(argv), flags.prog, run)
 
 

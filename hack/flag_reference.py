@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import argparse
-import os
 import re
 import sys
 from collections.abc import Iterator
 from typing import Final
-from unittest.mock import patch
 
 from markdown_tables import code, table
 
-from crier_cli.common.command import Completing, subcommand_parser
-from crier_cli.common.dispatch import module_of
+from crier_cli.common.dispatch import find_parser
+from crier_cli.common.flags import subcommand_parser
 from crier_cli.common.subcommands import SUMMARIES
 
 MARK: Final = "<!-- From here on: made by hack/reference.py from the parsers of crier. -->\n"
@@ -26,16 +24,6 @@ def reference() -> Iterator[str]:
     yield from table(COLUMNS, common)
     for subcommand in SUMMARIES:
         yield from describe(f"crier {subcommand}", find_parser(subcommand), common)
-
-
-def find_parser(subcommand: str) -> argparse.ArgumentParser:
-    """Return a subcommand's parser, in the way in which Tab completion gets it."""
-    try:
-        with patch.dict(os.environ, _ARGCOMPLETE="1"):
-            module_of(subcommand).main([])
-    except Completing as stopped:
-        return stopped.flags
-    sys.exit(f"crier {subcommand} does not call stop_if_tab_completing")
 
 
 def describe(command: str, parser: argparse.ArgumentParser, common: list[tuple[str, str]]) -> Iterator[str]:

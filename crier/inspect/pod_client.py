@@ -101,8 +101,9 @@ class PodClient:
     def close(self) -> None:
         self._pool.clear()
 
-    def pending_since(self, since: float) -> set[str]:
-        """Return the pods that have not responded to a request sent before `since` (trio's clock)."""
+    def pending_for(self, seconds: float) -> set[str]:
+        """Return the pods that have not responded to a request for at least so long."""
+        since = trio.current_time() - seconds
         return {pod.name for pod, sent_at in self._pending.values() if sent_at <= since}
 
     def give_up_soon(self, is_hopeless: Callable[[ProgramPod], bool]) -> None:

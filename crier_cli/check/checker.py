@@ -53,7 +53,7 @@ from crier_cli.check.without_effect import (
     find_variables,
     get_mapping,
 )
-from crier_cli.common.command import DEFAULT_NAMESPACE
+from crier_cli.common.flags import DEFAULT_NAMESPACE
 
 _DECODERS: Final = {**DECODERS, api.SERVICES: Service.decode, api.NAMESPACES: Namespace.decode}
 _CONFIGURATION_KINDS: Final = {

@@ -20,16 +20,12 @@ from crier_cli.check.checker import Checker
 from crier_cli.check.documents import MAX_BYTES
 from crier_cli.check.manifests import Finding
 from crier_cli.check.preflight.command import check_cluster
-from crier_cli.common.command import (
-    Exit,
-    Parser,
-    print_document,
-    run_subcommand,
-    stop_if_tab_completing,
-    subcommand_parser,
-)
+from crier_cli.common.command import print_document, run_subcommand
 from crier_cli.common.connection_flags import has_connection_flags
+from crier_cli.common.exit_status import Exit
+from crier_cli.common.flags import Parser
 from crier_cli.common.output import MAX_TEXT, Output
+from crier_cli.common.parsers import make_parser
 
 
 def _find_files(path: Path) -> Iterator[Path]:
@@ -68,16 +64,7 @@ class Checked:
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("check")
-    flags.add_argument("files", nargs="*", metavar="FILE|DIR|-", help="YAML or JSON; - is standard input")
-    flags.add_argument(
-        "--cluster", action="store_true", help="say what would change if Crier replaced MetalLB; only reads"
-    )
-    flags.add_argument(
-        "--lb-class", metavar="NAME", help="the controller's --lb-class; default with --cluster: MetalLB's"
-    )
-    # During a shell's Tab completion, this hands the parser over and does not return.
-    stop_if_tab_completing(flags)
+    flags = make_parser("check")
     options = flags.parse_intermixed_args(argv)
     if options.cluster == bool(options.files):
         flags.error("give either FILE|DIR|- or --cluster")

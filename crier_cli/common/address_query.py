@@ -15,7 +15,8 @@ import trio
 
 from crier.inspect.local_probe import Answer
 from crier.net.lan_client import AddressQuery, hardware_address
-from crier_cli.common.command import CliError, Exit
+from crier_cli.common.command import CliError
+from crier_cli.common.exit_status import Exit
 
 REQUESTS: Final = 2
 TIMEOUT: Final = 0.3

@@ -16,7 +16,8 @@ from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
-from crier_cli.common.command import CliError, Command, Exit
+from crier_cli.common.command import CliError, Command
+from crier_cli.common.exit_status import Exit
 
 FOR_ELECTION: Final = ReadOptions(
     kinds=frozenset(

@@ -1,23 +1,18 @@
-"""Runs a subcommand of `crier` that needs a cluster: common flags, connections, errors and exit status.
+"""Runs a subcommand of `crier` that needs a cluster: connections, errors and exit status.
 
-A subcommand builds its parser with `subcommand_parser`, and passes an async function to `run_subcommand`.
-That function gets a `Command`, with clients for the Kubernetes API and for Crier's pods.
-
-`options.json` is True whenever a document is printed instead of text, also in YAML; `options.yaml` then
-selects YAML.
+A subcommand passes its options and an async function to `run_subcommand`.  That function gets a `Command`,
+with clients for the Kubernetes API and for Crier's pods.
 """
 
 from __future__ import annotations
 
 import argparse
-import os
 import re
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import dataclass
-from enum import IntEnum
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, TextIO, TypeVar
 
 import msgspec
 import trio
@@ -27,40 +22,17 @@ from crier.inspect.pod_client import PodClient, Via
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, LoginFailed, NotFound, Unavailable
 from crier.kube.transport import NoCluster
-from crier_cli.common.connection_flags import CONNECTION_FLAGS_WITH_VALUE, add_connection_flags, connect
+from crier_cli.common.exit_status import Exit
+from crier_cli.common.flags import WATCH_INTERVAL, usual_namespace
+from crier_cli.common.login import connect
 from crier_cli.common.names import find_crier_namespace
 from crier_cli.common.output import CannotWrite, Output, Styled, Table, has_reader
-from crier_cli.common.progress import LINE, waiting_for
-from crier_cli.common.subcommands import SUMMARIES
+from crier_cli.common.progress import LINE, SHOW_AFTER, UPDATE_INTERVAL, waiting_for
 
-DEFAULT_NAMESPACE: Final = "metallb-system"
-WATCH_INTERVAL: Final = 5.0
-"""Seconds between the end of one round of --watch and the start of the next."""
-FLAGS_WITH_VALUE: Final = frozenset(
-    {"-o", "--output", "-n", "--namespace", "--via", "--timeout", *CONNECTION_FLAGS_WITH_VALUE}
-)
-"""The common flags that take a value.  The word after one of them is not the name of the subcommand."""
 VERSION: Final = "crier.dev/v1"
 """`apiVersion` of the JSON documents."""
 
 T = TypeVar("T")
-
-
-class Exit(IntEnum):
-    """Exit status of `crier`, as in docs/reference/cli.md."""
-
-    OK = 0
-    WRONG = 1
-    """The subcommand found a problem in the cluster."""
-    USAGE = 2
-    NOT_FOUND = 3
-    """The Service, node, pool or interface does not exist."""
-    NO_CLUSTER = 4
-    """There is no kubeconfig, or the API server does not respond."""
-    FORBIDDEN = 5
-    PARTIAL = 6
-    """No problem was found, but a pod of Crier did not respond or a resource could not be read."""
-    INTERRUPTED = 130
 
 
 class CliError(Exception):
@@ -69,116 +41,6 @@ class CliError(Exception):
     def __init__(self, status: Exit, text: str) -> None:
         super().__init__(text)
         self.status = status
-
-
-class Parser(argparse.ArgumentParser):
-    """The `ArgumentParser` of the subcommands of `crier`, with their help output and usage errors."""
-
-    def error(self, message: str) -> NoReturn:
-        """Print one line that names the flag and the mistake, and exit."""
-        Output(sys.stderr).say(f"{self.prog}: {message}")
-        raise SystemExit(Exit.USAGE)
-
-    def print_help(self, file: Any = None) -> None:
-        """Print it with `Output`, because versions of argparse differ in what they do on a full disk."""
-        Output(file or sys.stdout).write(self.format_help())
-
-    def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
-        stop_if_tab_completing(self)
-        return super().parse_args(args, namespace)
-
-
-class Completing(BaseException):
-    """Stops a subcommand once it has built its parser, and passes the parser to the Tab completion."""
-
-    def __init__(self, flags: argparse.ArgumentParser) -> None:
-        self.flags = flags
-
-
-def stop_if_tab_completing(flags: argparse.ArgumentParser) -> None:
-    """Raise Completing if a shell has started this process to complete a word.
-
-    A subcommand that does not use `Parser.parse_args` must call this before it does anything.
-    """
-    if "_ARGCOMPLETE" in os.environ:
-        raise Completing(flags)
-
-
-class _Format(argparse.Action):
-    """Handles -o.  It sets `options.json` if any document is printed, and `options.yaml` if that is YAML."""
-
-    def __call__(self, _: Any, options: argparse.Namespace, value: Any, __: Any = None) -> None:
-        options.json, options.yaml = value != "wide", value == "yaml"
-        if value == "wide":
-            options.all = True  # `status`, `why` and `simulate` then print all details
-
-
-def usual_namespace() -> str:
-    """Return the namespace in which Crier runs, unless -n says otherwise."""
-    return os.environ.get("METALLB_NAMESPACE") or DEFAULT_NAMESPACE
-
-
-def add_basic_flags(flags: Parser) -> None:
-    """Add the flags that need no cluster: the form of the output, and the namespace."""
-    flags.add_argument(
-        "-o",
-        "--output",
-        # `_Format` sets this attribute and `json`.  `dest` only gives `yaml` its default.
-        dest="yaml",
-        default=False,
-        action=_Format,
-        choices=("json", "yaml", "wide"),
-        help="print one document instead of text; wide: text with all details",
-    )
-    flags.add_argument("--json", action="store_true", help="the same as -o json")
-    flags.add_argument(
-        "-n",
-        "--namespace",
-        default=usual_namespace(),
-        metavar="NAMESPACE",
-        help=f"where Crier runs; default: METALLB_NAMESPACE, then {DEFAULT_NAMESPACE}. "
-        "For why and events also that of the Service",
-    )
-
-
-def subcommand_parser(subcommand: str, *, epilog: str = "", watch: bool = False) -> Parser:
-    """Return a parser with the flags that all subcommands share.  `watch` adds --watch."""
-    flags = Parser(
-        prog=f"crier {subcommand}",
-        description=SUMMARIES.get(subcommand),
-        epilog=epilog,
-        allow_abbrev=False,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-        conflict_handler="resolve",  # support-bundle has its own --output, and check its own --cluster
-    )
-    add_basic_flags(flags)
-    flags.set_defaults(watch=False)
-    if watch:
-        flags.add_argument(
-            "-w", "--watch", action="store_true", help=f"repeat every {WATCH_INTERVAL:g} s, until Ctrl-C"
-        )
-    flags.add_argument("--no-color", action="store_true", help="print without colours")
-    flags.add_argument(
-        "--via",
-        choices=[via.value for via in Via],
-        default=Via.PROXY.value,
-        help="connect to the speakers through the API server (proxy, the default) or directly (node)",
-    )
-    flags.add_argument(
-        "--timeout", type=parse_seconds, default=10.0, metavar="SECONDS", help="for each request; default: 10"
-    )
-    add_connection_flags(flags)
-    return flags
-
-
-def parse_seconds(text: str) -> float:
-    try:
-        number = float(text)
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds") from None
-    if not 0 < number <= 86400:
-        raise argparse.ArgumentTypeError(f"{text} is not between 0 and 86400 seconds")
-    return number
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,10 +103,19 @@ def run_subcommand(options: argparse.Namespace, prog: str, work: Callable[[Comma
 async def _run(options: argparse.Namespace, work: Callable[[Command], Awaitable[Exit]]) -> int:
     async with trio.open_nursery() as nursery:
         if sys.stderr.isatty():
-            nursery.start_soon(LINE.run, sys.stderr)
+            nursery.start_soon(show_progress, sys.stderr)
         status = await _connect_and_work(options, work)
         nursery.cancel_scope.cancel()
     return status
+
+
+async def show_progress(terminal: TextIO) -> None:
+    """Keep the progress line up to date until cancelled."""
+    await trio.sleep(SHOW_AFTER)
+    with LINE.shown_on(terminal):
+        while True:
+            LINE.update()
+            await trio.sleep(UPDATE_INTERVAL)
 
 
 async def _connect_and_work(options: argparse.Namespace, work: Callable[[Command], Awaitable[Exit]]) -> int:

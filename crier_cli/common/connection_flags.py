@@ -1,4 +1,4 @@
-"""kubectl's flags that say how to reach a cluster, and the connection that results from them."""
+"""kubectl's flags that say how to reach a cluster."""
 
 from __future__ import annotations
 
@@ -6,10 +6,6 @@ import argparse
 import os
 from typing import Any, Final
 
-from crier.kube.access import NoCluster
-from crier.kube.client import Api
-from crier.kube.kubeconfig import LendTerminal, from_kubeconfig
-from crier.kube.transport import Transport
 from crier.ops.settings.duration import parse_duration
 
 MAX_TIMEOUT: Final = 86400.0
@@ -63,29 +59,12 @@ def _parse_timeout(text: str) -> float:
     return float(seconds) if 0 < seconds < MAX_TIMEOUT else MAX_TIMEOUT
 
 
-def _read_overrides(options: argparse.Namespace) -> dict[str, Any]:
+def read_overrides(options: argparse.Namespace) -> dict[str, Any]:
+    """Return the fields of the kubeconfig that flags override."""
     given = vars(options).items()
     return {name.removeprefix(_PREFIX): value for name, value in given if name.startswith(_PREFIX) and value}
 
 
 def has_connection_flags(options: argparse.Namespace) -> bool:
     """Return whether a flag selects a cluster or a user."""
-    return bool(options.kubeconfig or options.context or _read_overrides(options))
-
-
-def connect(options: argparse.Namespace, lend_terminal: LendTerminal | None = None) -> Api:
-    """Log in to the cluster that the flags or the environment select.  Raises NoCluster."""
-    try:
-        access = from_kubeconfig(options.kubeconfig, options.context, _read_overrides(options), lend_terminal)
-    except NoCluster as problem:
-        raise NoCluster(f"{_name_source(options)}: {problem}") from None
-    return Api(Transport(access), timeout=options.timeout)
-
-
-def _name_source(options: argparse.Namespace) -> str:
-    if options.kubeconfig:
-        return f"--kubeconfig {options.kubeconfig}"
-    if options.context:
-        return f"--context {options.context}"
-    variable = os.environ.get("KUBECONFIG")
-    return "no Kubernetes API from " + (f"KUBECONFIG={variable}" if variable else "kubeconfig")
+    return bool(options.kubeconfig or options.context or read_overrides(options))

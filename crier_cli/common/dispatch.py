@@ -7,6 +7,7 @@ installation does not have.
 
 from __future__ import annotations
 
+import argparse
 import importlib
 import os
 import sys
@@ -15,8 +16,10 @@ from typing import Any
 
 import crier
 from crier.ops.settings.flags import undo_typographic_dashes
-from crier_cli.common.command import FLAGS_WITH_VALUE, Exit
+from crier_cli.common.exit_status import Exit
+from crier_cli.common.flags import FLAGS_WITH_VALUE
 from crier_cli.common.output import CannotWrite, Output, replace_closed_streams
+from crier_cli.common.parsers import BUILDERS, make_parser
 from crier_cli.common.subcommands import GROUPS, SUMMARIES
 
 
@@ -80,7 +83,14 @@ def _run(arguments: list[str]) -> int:
             errors.say(f"crier: there is no subcommand {subcommand}")
         _usage(errors)
         return Exit.USAGE
+    if subcommand in BUILDERS and {"-h", "--help"} & set(rest):
+        make_parser(subcommand).parse_known_args(rest)  # prints the help, and exits
     return int(module_of(subcommand).main(rest))
+
+
+def find_parser(subcommand: str) -> argparse.ArgumentParser:
+    """Return the parser of any subcommand."""
+    return make_parser(subcommand) if subcommand in BUILDERS else module_of(subcommand).make_parser()
 
 
 def module_of(subcommand: str) -> Any:

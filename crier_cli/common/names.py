@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import argparse
 from collections.abc import Iterable
-from contextlib import aclosing, suppress
+from contextlib import aclosing, closing, suppress
 from typing import Final
 
 import msgspec
+import trio
 
+from crier.kube.access import NoCluster
 from crier.kube.client import Api
-from crier.kube.errors import Forbidden
+from crier.kube.errors import ApiError, Forbidden
 from crier.kube.resources import PODS, Resource
+from crier_cli.common.login import connect
 
 SPEAKER_SELECTORS: Final = ("app=metallb,component=speaker", "app.kubernetes.io/component=speaker")
 """Label selectors for the speakers, Crier's pods on the nodes.
@@ -38,6 +42,15 @@ async def list_names(
             async for page in pages:
                 names += (msgspec.json.decode(item, type=_Named).metadata for item in page.items)
     return names
+
+
+def complete_names(options: argparse.Namespace, resource: Resource, namespace: str | None) -> list[Name]:
+    """Return the names of objects for a shell's completion; none after an error."""
+    try:
+        with closing(connect(options)) as api:
+            return trio.run(list_names, api, resource, namespace)
+    except (NoCluster, ApiError):
+        return []
 
 
 async def find_crier_namespace(api: Api, likely_namespaces: Iterable[str]) -> str:

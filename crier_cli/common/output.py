@@ -18,7 +18,6 @@ from dataclasses import dataclass
 from typing import Any, Final, TextIO
 from weakref import WeakSet
 
-import yaml
 from rich.cells import cell_len
 from rich.console import Console, RenderableType, detect_legacy_windows
 from rich.padding import Padding
@@ -205,9 +204,12 @@ class Output:
     def print_document(self, document: Mapping[str, Any], *, as_yaml: bool = False) -> None:
         """Write a document as JSON on one line, or as YAML.  Both escape all control characters."""
         text = json.dumps(document)
-        self.write(
-            yaml.safe_dump(json.loads(text), sort_keys=False, explicit_start=True) if as_yaml else text + "\n"
-        )
+        if as_yaml:
+            import yaml  # it is slow to import, and the help needs none
+
+            self.write(yaml.safe_dump(json.loads(text), sort_keys=False, explicit_start=True))
+        else:
+            self.write(text + "\n")
 
     def clear_before_next_write(self) -> None:
         """Let the next text begin with a cleared screen and the time, for --watch."""

@@ -10,12 +10,12 @@ import shutil
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Final, TextIO
+from typing import TYPE_CHECKING, Final, TextIO
 
-import trio
-
-from crier.inspect.pod_client import PodClient
 from crier.ops.text import escape_and_cut, short_list
+
+if TYPE_CHECKING:
+    from crier.inspect.pod_client import PodClient
 
 SHOW_AFTER: Final = 0.5
 """Seconds until the line appears.  Python's start has taken about as long before."""
@@ -37,14 +37,11 @@ class ProgressLine:
         self._drawing = threading.RLock()
         self.pods: PodClient | None = None
 
-    async def run(self, terminal: TextIO) -> None:
-        """Keep the line up to date until cancelled."""
-        await trio.sleep(SHOW_AFTER)
+    @contextmanager
+    def shown_on(self, terminal: TextIO) -> Iterator[None]:
         self._terminal = terminal
         try:
-            while True:
-                self._update()
-                await trio.sleep(UPDATE_INTERVAL)
+            yield
         finally:
             self.erase()
             self._terminal = self.pods = None
@@ -54,7 +51,7 @@ class ProgressLine:
         """Name what the block waits for; "" hides the line.  Of several waits, the newest is shown."""
         self._waits.append(what)
         try:
-            self._update()  # a block that only computes keeps `run` from doing that
+            self.update()  # a block that only computes keeps the timer from doing that
             yield
         finally:
             self._waits.remove(what)
@@ -75,7 +72,7 @@ class ProgressLine:
                 self._write(f"\r{' ' * len(self._shown)}\r")
                 self._shown = ""
 
-    def _update(self) -> None:
+    def update(self) -> None:
         if self._terminal is None:
             return
         what = self._describe_wait()
@@ -89,8 +86,7 @@ class ProgressLine:
 
     def _describe_wait(self) -> str:
         # A named wait may poll the pods.  Only a slow pod replaces its name, so that the line is steady.
-        since = trio.current_time() - (SLOW_POD if self._waits else 0)
-        if self.pods and (names := self.pods.pending_since(since)):
+        if self.pods and (names := self.pods.pending_for(SLOW_POD if self._waits else 0)):
             return f"{short_list(sorted(names))}, at most {self.pods.timeout:g} s"
         return self._waits[-1] if self._waits else "the Kubernetes API"
 

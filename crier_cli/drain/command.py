@@ -4,49 +4,23 @@ from __future__ import annotations
 
 import sys
 from dataclasses import replace
-from typing import Final
 
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import Unreachable
-from crier.kube.model.node import EXCLUDE_LABEL
 from crier.ops.text import short_list
 from crier_cli.common.address_query import require_raw_socket_on
 from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_node, require_responding_speaker
-from crier_cli.common.command import Command, Exit, parse_seconds, run_subcommand, subcommand_parser
+from crier_cli.common.command import Command, run_subcommand
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Output
+from crier_cli.common.parsers import CONNECTIONS_TIMEOUT, make_parser
 from crier_cli.drain import steps
 from crier_cli.drain.node_drain import NodeDrain
 
-CONNECTIONS_TIMEOUT: Final = 300.0
-"""Default for --connections-timeout, in seconds."""
-EPILOG: Final = f"""\
-When all addresses have moved, the node gets the label
-{EXCLUDE_LABEL},
-which MetalLB's speakers know, too.  After an interruption, run the command again: it continues.
-`crier undrain NODE` lets the node have addresses again.  Pods stay on the node; `kubectl drain` moves those.
-The node goes on serving its open connections, and the command says how many there are.
-"""
-
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("drain", epilog=EPILOG)
-    flags.add_argument("node", metavar="NODE", help="the node to drain")
-    steps.add_flags(flags)
-    flags.add_argument(
-        "--force",
-        action="store_true",
-        help="also take away addresses that no other node can serve; clients lose them",
-    )
-    flags.add_argument(
-        "--wait-for-connections", action="store_true", help="wait until no open connection needs the node"
-    )
-    flags.add_argument(
-        "--connections-timeout",
-        type=parse_seconds,
-        metavar="SECONDS",
-        help=f"for --wait-for-connections; default: {CONNECTIONS_TIMEOUT:g}",
-    )
+    flags = make_parser("drain")
     options = flags.parse_args(argv)
     if options.connections_timeout is None:
         options.connections_timeout = CONNECTIONS_TIMEOUT

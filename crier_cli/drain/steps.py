@@ -35,7 +35,8 @@ from crier.kube.resources import NODES, SERVICES
 from crier.ops.clock import unix_time
 from crier_cli.common import address_query
 from crier_cli.common.cluster import fetch_from_speakers
-from crier_cli.common.command import CliError, Command, Exit, Parser, parse_seconds
+from crier_cli.common.command import CliError, Command
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.progress import waiting_for
 
 OUR_LABEL_VALUE: Final = "crier-drain"
@@ -336,18 +337,3 @@ async def _check_on_lan(command: Command, group: AddressGroup) -> str:
         elif len(resolution.macs) != 1:
             return f"on the LAN, {', '.join(resolution.macs) or 'no host'} answers for {resolution.address}"
     return ""
-
-
-def add_flags(flags: Parser) -> None:
-    flags.add_argument(
-        "--move-timeout",
-        type=parse_seconds,
-        default=30.0,
-        metavar="SECONDS",
-        help="for another node to take over one address; default: 30",
-    )
-    flags.add_argument(
-        "--lan",
-        metavar="INTERFACE",
-        help="also check each move with ARP or NDP queries from this interface on the VIPs' LAN; needs root",
-    )

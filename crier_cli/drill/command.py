@@ -7,7 +7,6 @@ import os
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
-from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -18,15 +17,10 @@ from crier.inspect.local_probe import ClientLocation
 from crier.inspect.reader import ReadOptions
 from crier.ops.lifecycle import stop_on_signal
 from crier_cli.common.cluster import read_cluster, require_kinds, require_node, require_responding_speaker
-from crier_cli.common.command import (
-    CliError,
-    Command,
-    Exit,
-    Parser,
-    parse_seconds,
-    run_subcommand,
-    subcommand_parser,
-)
+from crier_cli.common.command import CliError, Command, run_subcommand
+from crier_cli.common.exit_status import Exit
+from crier_cli.common.flags import Parser
+from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import waiting_for
 from crier_cli.drill import recent_addresses, report
 from crier_cli.drill.plan import MAX_STOPS, MAX_STOPS_BEFORE_POWER_OFF, choose_target, make_plan
@@ -34,51 +28,18 @@ from crier_cli.drill.service import DrillService, allocate, find_address
 from crier_cli.drill.steps import FAILOVER_TIMEOUT, Steps
 from crier_cli.drill.verdict import Drilled, Judge
 from crier_cli.drill.view import View
-from crier_cli.verify.command import SIGNALS, add_pull_secrets_flag
+from crier_cli.verify.command import SIGNALS
 from crier_cli.verify.objects import LIFETIME
 from crier_cli.verify.stage import Stage
 from crier_cli.why.client_location import Machine, find_location
 from crier_cli.why.local_probes import find_source
 from speaker.controlplane.pages.kernel_routes import read_routes
 
-EPILOG: Final = """\
-Run it on a real client, not on a node.  It moves only the address of its own
-test Service, never takes a node down, and deletes its namespace at the end.
-"""
 MAX_WAIT: Final = 1800
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("drill", epilog=EPILOG)
-    flags.add_argument("--pool", metavar="POOL", help="take the address from this pool")
-    flags.add_argument("--ipv6", action="store_true", help="use an IPv6 address")
-    flags.add_argument(
-        "--node",
-        action="append",
-        default=[],
-        metavar="NODE",
-        help="move the address to this node; repeat it to name all its nodes in order",
-    )
-    flags.add_argument(
-        "--power-off",
-        action="store_true",
-        help="then ask you to cut the last node's power or cable, and measure the failover and the return",
-    )
-    flags.add_argument(
-        "--wait",
-        type=parse_seconds,
-        default=600.0,
-        metavar="SECONDS",
-        help="for you to cut the power, and again for the node's return; default: 600",
-    )
-    flags.add_argument(
-        "--report-dir",
-        type=Path,
-        default=Path("drill-report"),
-        metavar="DIR",
-        help="where the report goes; default: drill-report",
-    )
-    add_pull_secrets_flag(flags)
+    flags = make_parser("drill")
     options = flags.parse_args(argv)
     _check_options(flags, options)
     return run_subcommand(options, flags.prog, run)

@@ -15,8 +15,9 @@ from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.service import Service
 from crier.ops.text import short_list
-from crier_cli.common.command import CliError, Exit
+from crier_cli.common.command import CliError
 from crier_cli.common.election import Election, elect
+from crier_cli.common.exit_status import Exit
 from crier_cli.measuring.picture import MAX_NAME_WIDTH, shorten_names
 from crier_cli.verify.objects import Target, choose_targets
 

@@ -24,7 +24,8 @@ from crier.kube.model.service import Service
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NAMESPACES, PODS, SERVICES
 from crier_cli.common.cluster import fetch_from_speakers, read_cluster
-from crier_cli.common.command import CliError, Command, Exit
+from crier_cli.common.command import CliError, Command
+from crier_cli.common.exit_status import Exit
 from crier_cli.drain.steps import read_owners
 from crier_cli.drill import objects, recent_addresses
 from crier_cli.drill.plan import Plan, describe_worst_problem

@@ -17,7 +17,8 @@ import msgspec
 import trio
 
 from crier_cli.common.cluster import FOR_ELECTION, read_cluster
-from crier_cli.common.command import CliError, Command, Exit
+from crier_cli.common.command import CliError, Command
+from crier_cli.common.exit_status import Exit
 from crier_cli.drill import client
 from crier_cli.drill.frames import Frames
 from crier_cli.drill.loss import HEAVY_LOSS, SLIGHT_LOSS, Loss, measure_loss

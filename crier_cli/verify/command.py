@@ -23,7 +23,9 @@ from crier.inspect.reader import ReadOptions
 from crier.kube.errors import Forbidden
 from crier.ops.lifecycle import find_signals, stop_on_signal
 from crier_cli.common.cluster import read_cluster
-from crier_cli.common.command import CliError, Command, Exit, Parser, run_subcommand, subcommand_parser
+from crier_cli.common.command import CliError, Command, run_subcommand
+from crier_cli.common.exit_status import Exit
+from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import waiting_for
 from crier_cli.doctor import Check, Report, count_states, print_checks
 from crier_cli.drain.routes import read_announcements
@@ -32,10 +34,6 @@ from crier_cli.verify.findings import CheckedVip
 from crier_cli.verify.stage import Refused, Stage
 from crier_cli.why.command import explain
 
-EPILOG: Final = """\
-Everything that it creates is in a namespace of its own, which it deletes at the end.
-If it was killed, a run after five minutes deletes what is left.  It changes no other Service.
-"""
 ADDRESS_TIMEOUT: Final = 5.0
 """Seconds within which each test Service must get its address."""
 CHECK_TIMEOUT: Final = 20.0
@@ -53,25 +51,8 @@ class Verification(Report):
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("verify", epilog=EPILOG)
-    flags.add_argument(
-        "--pool", action="append", default=[], metavar="POOL", help="test only this pool; can be repeated"
-    )
-    flags.add_argument(
-        "--failover",
-        action="store_true",
-        help="also restart the speaker on the node that answers, and measure what clients notice",
-    )
-    flags.add_argument(
-        "--bgp", action="store_true", help="also compare the routes that BGP peers received with the plan"
-    )
-    add_pull_secrets_flag(flags)
+    flags = make_parser("verify")
     return run_subcommand(flags.parse_args(argv), flags.prog, run)
-
-
-def add_pull_secrets_flag(flags: Parser) -> None:
-    text = "copy the speakers' imagePullSecrets into the test's namespace"
-    flags.add_argument("--copy-pull-secrets", action="store_true", help=text)
 
 
 async def run(command: Command) -> Exit:

@@ -20,7 +20,8 @@ from crier.kube.errors import ApiError, Forbidden, NotFound, TooManyRequests, Un
 from crier.kube.model.service import Service
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NAMESPACES, NETWORK_POLICIES, PODS, SECRETS, SERVICES, Resource
-from crier_cli.common.command import CliError, Exit
+from crier_cli.common.command import CliError
+from crier_cli.common.exit_status import Exit
 from crier_cli.verify import objects
 from crier_cli.verify.findings import CheckedVip, Client
 from crier_cli.verify.objects import BACKEND, LABELS, MANAGED_BY, Target

@@ -7,7 +7,6 @@ pods, such as "node-1 answers on eth0" and "node-1 serves port 80".
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
@@ -18,13 +17,15 @@ from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.vips import NODE_PROTOCOL
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows
-from crier.inspect.local_probe import REACH_APPLICATION, LocalProbe
+from crier.inspect.local_probe import LocalProbe
 from crier.inspect.reader import ReadOptions
 from crier.kube.model.service import Service
 from crier.ops.text import short_list
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster, require_kinds
-from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.command import CliError, Command, run_subcommand
+from crier_cli.common.exit_status import Exit
+from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import DIAGNOSIS, waiting_for
 from crier_cli.why.client_path import ClientPath, PortResults, TestsBySender, drop_disproved
 from crier_cli.why.conclusion import Results, conclude
@@ -43,31 +44,10 @@ from crier_cli.why.service_path import ServicePath
 from crier_cli.why.speaker_probes import check_service, connect_as_client, find_vips, list_serving_nodes
 
 MAX_EVENTS: Final = 5
-NO_CLIENT_TEST: Final = "CRIER_NO_CLIENT_TEST"
-"""The environment variable that sets --no-client-test."""
 
 
 def main(argv: list[str]) -> int:
-    flags = subcommand_parser("why")
-    flags.add_argument("service", metavar="[NAMESPACE/]SERVICE", help="the Service to test")
-    flags.add_argument("--all", action="store_true", help="show every step, the nodes and the Events")
-    flags.add_argument(
-        "--lan",
-        metavar="INTERFACE",
-        help="test as a client from this interface, which is on the LAN of the address; needs root",
-    )
-    flags.add_argument(
-        "--no-client-test",
-        action="store_true",
-        default=bool(os.environ.get(NO_CLIENT_TEST)),
-        help=f"send nothing from this machine to the address, unless --lan is given; also {NO_CLIENT_TEST}=1",
-    )
-    flags.add_argument(
-        REACH_APPLICATION,
-        action="store_true",
-        help="also complete one connection to each TCP port, and send empty datagrams to UDP ports; "
-        "the application sees them, and may ban the address that its clients share",
-    )
+    flags = make_parser("why")
     return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 

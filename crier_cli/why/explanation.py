@@ -22,7 +22,8 @@ from crier.inspect.local_probe import Answer
 from crier.ops.remedies import Remedy, format_command
 from crier.ops.text import short_list
 from crier_cli.common import tables
-from crier_cli.common.command import Command, Exit
+from crier_cli.common.command import Command
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Styled, Table
 from crier_cli.why.egress import Sender, make_senders_table
 from crier_cli.why.node_roles import NodeRole

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final
 
+from crier_cli.common.parsers import NO_CLIENT_TEST
 from crier_cli.main import main
-from crier_cli.why.command import NO_CLIENT_TEST
 from lab.errors import LabError
 from lab.faults.agreement import find_contradictions
 from lab.faults.fault import Fault

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from crier_cli.main import main
 from tests.crier_cli.conftest import Stage
 

@@ -16,7 +16,7 @@ from string import Template
 import pytest
 
 from crier.kube import kubeconfig_context
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from tests.crier.kube.proxy import run_proxy
 from tests.crier.kube.real_server import RealServer, in_pod
 from tests.crier_cli.command import TIMEOUT, crier

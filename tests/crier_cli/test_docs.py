@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from crier_cli.main import verbs
 from tests.crier_cli.command import TIMEOUT, crier
 from tests.crier_cli.conftest import Stage

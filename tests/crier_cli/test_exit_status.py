@@ -4,7 +4,7 @@ import pytest
 
 from crier.kube.errors import api_error
 from crier.kube.transport import Transport
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from lab.kubeconfig import write_kubeconfig
 from tests.crier_cli.command import crier
 

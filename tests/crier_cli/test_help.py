@@ -5,28 +5,47 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 
 import pytest
 
+from crier.inspect.local_probe import REACH_APPLICATION
+from crier.kube.model.node import EXCLUDE_LABEL
+from crier_cli.common.parsers import BUILDERS
 from crier_cli.common.subcommands import SUMMARIES
 from crier_cli.main import main
 
 PROGRAM = """
-import sys
+import os, sys
 from crier_cli.main import main
-main(["--help"])
+os._exit = sys.exit
+for line in sys.argv[1:]:
+    if line.startswith("crier "):
+        os.environ.update(_ARGCOMPLETE="1", COMP_LINE=line, COMP_POINT=str(len(line)))
+    try:
+        main(line.split())
+    except SystemExit:
+        pass
 print(*sys.modules, file=sys.stderr)
 """
 
 
-def test_the_help_lists_all_subcommands_and_imports_none() -> None:
-    ran = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
+def test_the_help_and_a_tab_import_no_subcommand_and_no_networking_library(tmp_path) -> None:
+    lines = "--help", *(f"{name} --help" for name in BUILDERS), "crier dr", "crier why --rea"
+    environment = {**os.environ, "_ARGCOMPLETE_STDOUT_FILENAME": str(tmp_path / "choices")}
+    command = sys.executable, "-c", PROGRAM, *lines
+    ran = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     assert all(summary in ran.stdout for summary in SUMMARIES.values())
+    assert EXCLUDE_LABEL in ran.stdout, "the help of `drain` names the label"
+    assert (tmp_path / "choices").read_text().strip() == REACH_APPLICATION
     modules = [name.split(".") for name in ran.stderr.split()]
-    assert {name[1] for name in modules if name[0] == "crier_cli" and name[1:]} == {"common", "main"}
-    assert {name[0] for name in modules}.isdisjoint({"allocator", "lab", "speaker"})
+    own = {name[1] for name in modules if name[0] == "crier_cli" and name[1:]}
+    assert own == {"common", "completion", "main"}
+    slow = {"allocator", "lab", "speaker", "memberlist", "msgspec", "ssl", "trio", "urllib3", "yaml"}
+    assert {name[0] for name in modules}.isdisjoint(slow)
+    assert SUMMARIES.keys() - BUILDERS.keys() == {"decode", "demo"}
 
 
 @pytest.mark.parametrize("name", ["status", "manifest", "completion"])

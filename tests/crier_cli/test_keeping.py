@@ -21,7 +21,7 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.speaker_documents import KeepingStatus, SpeakerDocument, decode
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from crier_cli.drain import command as drain
 from crier_cli.drain.command import report_connections
 from crier_cli.why.command import explain

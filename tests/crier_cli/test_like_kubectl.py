@@ -23,15 +23,10 @@ import trio
 import yaml
 
 from crier.kube.errors import Unavailable
-from crier_cli.common.command import (
-    FLAGS_WITH_VALUE,
-    WATCH_INTERVAL,
-    Command,
-    Exit,
-    repeat,
-    subcommand_parser,
-)
+from crier_cli.common.command import Command, repeat
 from crier_cli.common.dispatch import split_subcommand
+from crier_cli.common.exit_status import Exit
+from crier_cli.common.flags import FLAGS_WITH_VALUE, WATCH_INTERVAL, subcommand_parser
 from crier_cli.common.output import Output
 from crier_cli.main import verbs
 from tests.crier_cli.command import TIMEOUT, crier, crier_json

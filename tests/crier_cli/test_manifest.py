@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from crier_cli import manifest
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from crier_cli.main import main
 from lab.kube import KubePrograms, start_kube
 from speaker.standalone.settings import parse

@@ -22,8 +22,9 @@ from msgspec.structs import replace as replace_field
 
 from crier.inspect.cluster import ClusterState
 from crier_cli.common.cluster import require_node
-from crier_cli.common.command import CliError, Exit
+from crier_cli.common.command import CliError
 from crier_cli.common.election import elect
+from crier_cli.common.exit_status import Exit
 from crier_cli.simulate import Shift, simulate
 from crier_cli.why.command import explain
 from tests.crier_cli.builders import NODES, bgp_statuses, change_documents, cluster, cordon, with_avoided_node

@@ -23,7 +23,7 @@ from crier.kube.client import Api
 from crier.kube.errors import NotFound
 from crier.kube.pages import decode_page
 from crier_cli.common.cluster import SHORT_TIMEOUT, fetch_from_speakers
-from crier_cli.common.command import Command
+from crier_cli.common.command import Command, show_progress
 from crier_cli.common.output import Output
 from crier_cli.common.progress import LINE, waiting_for
 from crier_cli.why import command as why
@@ -75,7 +75,7 @@ async def test_the_last_line_names_each_wait_and_leaves_no_trace(
     client, terminal = PodClient(cast("Api", SlowApi(3.0)), "metallb-system", timeout=9.0), io.StringIO()
     async with trio.open_nursery() as nursery:
         LINE.pods = client
-        nursery.start_soon(LINE.run, terminal)
+        nursery.start_soon(show_progress, terminal)
         await trio.sleep(0.4)
         assert terminal.getvalue() == ""
         await trio.sleep(0.6)

@@ -26,7 +26,7 @@ import pytest
 from crier.kube.model.node_facts import facts_document
 from crier.kube.model.taken_addresses import Taken
 from crier.policy.taken_addresses import TAKEN_TIME
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from tests.crier_cli.command import ARGUMENTS, CLUSTER_SUBCOMMANDS, CRIER, TIMEOUT, crier, crier_json
 from tests.crier_cli.conftest import NODES, SECRETS, Stage
 

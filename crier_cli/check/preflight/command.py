@@ -17,7 +17,8 @@ from crier_cli.check.preflight.announcements import Announcement
 from crier_cli.check.preflight.managers import Tool
 from crier_cli.check.preflight.result import Preflight, compute_preflight
 from crier_cli.check.preflight.snapshot import read_snapshot
-from crier_cli.common.command import CliError, Command, Exit
+from crier_cli.common.command import CliError, Command
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
 
 _PHRASES: Final = {

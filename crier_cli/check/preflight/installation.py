@@ -32,7 +32,7 @@ from crier_cli.check.preflight.settings import is_edited
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.webhooks import find_metallb_webhooks
 from crier_cli.check.preflight.workloads import Metadata, Workload
-from crier_cli.common.command import DEFAULT_NAMESPACE
+from crier_cli.common.flags import DEFAULT_NAMESPACE
 
 KUSTOMIZATION: Final = "crier-migration"
 """The directory, and `VALUES` the file, into which the script writes the user's settings."""

@@ -18,7 +18,7 @@ from crier.kube.errors import Forbidden
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.logins import RETRY_PAUSE, CachedLogin, Credential
 from crier.kube.transport import Transport
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from tests.crier.kube.credentials import Certificate
 from tests.crier.kube.recording_server import serve
 from tests.crier_cli.command import CRIER, TIMEOUT, crier

@@ -20,7 +20,8 @@ from crier.inspect.surroundings import WEBHOOKS, Surroundings
 from crier.kube.model.pod import Pod
 from crier.kube.model.scheduling import Taint
 from crier_cli.check.preflight import command
-from crier_cli.common.command import Command, Exit
+from crier_cli.common.command import Command
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Output
 from tests.crier_cli.check.preflight_builders import (
     BGP,

@@ -20,7 +20,7 @@ import pytest
 from rich.text import Text
 
 from crier_cli import main as main_module
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import CannotWrite, Output, Styled, Table
 from tests.crier_cli.command import ARGUMENTS, CLUSTER_SUBCOMMANDS, CRIER, TIMEOUT, crier
 from tests.crier_cli.conftest import Stage

@@ -4,12 +4,13 @@ import io
 
 import trio
 
-from crier_cli.common.progress import SHOW_AFTER, ProgressLine
+from crier_cli.common.command import show_progress
+from crier_cli.common.progress import LINE, SHOW_AFTER
 
 
 async def test_a_paused_line_is_erased_and_returns_later(autojump_clock, nursery):
-    line, terminal = ProgressLine(), io.StringIO()
-    nursery.start_soon(line.run, terminal)
+    line, terminal = LINE, io.StringIO()
+    nursery.start_soon(show_progress, terminal)
     await trio.sleep(2 * SHOW_AFTER)
     with line.paused():
         terminal.write("Password: ")

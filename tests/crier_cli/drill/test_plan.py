@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 
 from crier.inspect.speaker_documents import FailedTest
-from crier_cli.common.command import CliError, Exit
+from crier_cli.common.command import CliError
+from crier_cli.common.exit_status import Exit
 from crier_cli.drill.plan import choose_target, describe_duties, make_plan
 from crier_cli.verify import objects
 from tests.crier_cli.builders import NODES, change_documents, cluster, cordon

@@ -8,7 +8,7 @@ import pytest
 
 from crier.kube.errors import StatusWire, status_error
 from crier.kube.resources import SECRETS
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from crier_cli.verify.command import Verifier
 from crier_cli.verify.objects import Target
 from crier_cli.verify.stage import Refused, Stage

@@ -32,7 +32,8 @@ from crier.kube.model.service import ServicePort
 from crier.kube.model.timestamps import format_time
 from crier.ops.containment import Failure
 from crier.ops.remedies import Remedy
-from crier_cli.common.command import Exit, build_document
+from crier_cli.common.command import build_document
+from crier_cli.common.exit_status import Exit
 from crier_cli.why import command, service_path
 from lab.faults.agreement import find_contradictions
 from tests.crier.diagnosis.builders import WEB, with_dead_node, with_host, with_same_address

@@ -27,7 +27,7 @@ from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.endpoints import Endpoint, EndpointPort
 from crier.kube.model.service import ServicePort
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from crier_cli.why.command import explain
 from crier_cli.why.explanation import Explanation, render_all
 from crier_cli.why.port_table import PortRow, combine, has_differences, proves_all_ports

@@ -20,7 +20,8 @@ from crier.inspect.speaker_documents import NO_ROUTE, Connection, FailedTest, Hi
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import ServicePort
 from crier_cli.common.cluster import has_missing_data
-from crier_cli.common.command import Exit, build_document
+from crier_cli.common.command import build_document
+from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Output, Styled
 from crier_cli.verify.objects import choose_targets
 from crier_cli.why.command import explain

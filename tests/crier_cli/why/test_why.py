@@ -34,7 +34,8 @@ from crier.inspect.speaker_documents import (
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.states import ConfigurationState
-from crier_cli.common.command import CliError, Exit
+from crier_cli.common.command import CliError
+from crier_cli.common.exit_status import Exit
 from crier_cli.why import speaker_probes
 from crier_cli.why.command import explain, find_service
 from crier_cli.why.explanation import Explanation, render_all

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from crier_cli.common.command import DEFAULT_NAMESPACE
+from crier_cli.common.flags import DEFAULT_NAMESPACE
 from tests.tools.waiting import wait_until
 
 IMAGE: Final = os.environ.get("IMAGE", "registry.example.org/crier:0.2.0")

@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from crier_cli.common.command import Exit
+from crier_cli.common.exit_status import Exit
 from crier_cli.main import main
 from lab.router import Router
 from tests.e2e.routed.stage import METALLB, NODES_AS, Stage
