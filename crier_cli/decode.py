@@ -42,7 +42,7 @@ def make_parser() -> argparse.ArgumentParser:
 
 def _make_parsers() -> tuple[argparse.ArgumentParser, argparse.ArgumentParser]:
     """Return the parser of `crier`, and that of `decode`, which the library adds to it."""
-    parser = Parser(prog="crier")
+    parser: argparse.ArgumentParser = Parser(prog="crier")
     subparsers = parser.add_subparsers(required=True)
     decode.add_parser(subparsers)
     subparsers.choices["decode"].description = DESCRIPTION

@@ -29,10 +29,9 @@ from crier.kube.errors import ApiError
 from crier.ops.remedies import Remedy
 from crier_cli.common import tables
 from crier_cli.common.cluster import has_missing_data, read_cluster_best_effort
-from crier_cli.common.command import Command, run_subcommand
+from crier_cli.common.command import Command
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
-from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import DIAGNOSIS, waiting_for
 
 ORDER: Final = ("fail", "warn", "skipped", "ok")
@@ -111,11 +110,6 @@ class Report:
     """The results of all checks."""
     counts: dict[str, int]
     """Number of checks by state."""
-
-
-def main(argv: list[str]) -> int:
-    flags = make_parser("doctor")
-    return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 
 async def show(command: Command) -> Exit:

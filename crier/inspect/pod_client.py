@@ -15,7 +15,9 @@ import re
 import ssl
 from collections.abc import Callable
 from enum import Enum
+from functools import partial
 from typing import Final, TypeVar
+from urllib.parse import urlencode
 
 import msgspec
 import trio
@@ -23,6 +25,7 @@ import urllib3
 
 from crier.inspect import speaker_documents
 from crier.inspect.objects import ProgramPod
+from crier.inspect.prefetch import Prefetched
 from crier.inspect.speaker_documents import MAX_DOCUMENT, BadResponse
 from crier.kube.access import is_header_value
 from crier.kube.client import Api
@@ -41,6 +44,10 @@ DEFAULT_PORT: Final = 9120
 REQUEST_TIMEOUT: Final = 8.0
 MAX_AT_ONCE: Final = 16
 """Largest number of requests in flight."""
+LAN_CHECKERS: Final = 3
+"""Number of speakers that ask the LAN for a VIP at once.  A switch may limit the owner's ARP replies."""
+STATUS_AFTER_ARP: Final = "/status?lan=now"
+"""The page for which a speaker first sends new ARP or NDP requests for the VIPs."""
 
 T = TypeVar("T")
 
@@ -83,6 +90,8 @@ class PodClient:
         self.timeout = timeout
         self.on_progress: Callable[[], None] = lambda: None
         """Called at the end of each request."""
+        self.prefetched = Prefetched()
+        """Documents with the view `all`, or errors, by the pod's name and the path before `#`."""
         self._token = ""
         self._token_error = ""
         self._token_until = -math.inf
@@ -119,6 +128,16 @@ class PodClient:
         `timeout` can shorten the client's timeout.  It starts when the request is sent, not while the request
         is queued.
         """
+        request = partial(self.fetch_now, pod, path, document_type, timeout)
+        result: T | Unreachable = await self.prefetched.take((pod.name, path.partition("#")[0]), request)
+        if isinstance(result, Unreachable):
+            raise result
+        return result
+
+    async def fetch_now(
+        self, pod: ProgramPod, path: str, document_type: type[T], timeout: float = math.inf
+    ) -> T:
+        """Fetch a document like `fetch`, but ignore those that were prefetched."""
         async with self._limiter:
             return await self._fetch(pod, path, document_type, timeout)
 
@@ -221,6 +240,11 @@ class PodClient:
             text = problem.message if isinstance(problem, Forbidden) else problem
             reason = f"cannot get a token of ServiceAccount {VIEWER}: {text}"
         raise Unreachable(reason)
+
+
+def make_test_path(service: str, *, sends_datagrams: bool) -> str:
+    """Return the page for which a speaker first tests a Service, given as `namespace/name`."""
+    return f"/why?{urlencode({'service': service})}{'&datagrams=now' if sends_datagrams else ''}"
 
 
 def metrics_port_of(pod: ProgramPod) -> int:

@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import argparse
+import os
 import socket
 from collections.abc import Iterable
 from contextlib import closing
@@ -17,6 +19,7 @@ from crier.inspect.local_probe import Answer
 from crier.net.lan_client import AddressQuery, hardware_address
 from crier_cli.common.command import CliError
 from crier_cli.common.exit_status import Exit
+from speaker.controlplane.pages import path_check
 
 REQUESTS: Final = 2
 TIMEOUT: Final = 0.3
@@ -39,12 +42,24 @@ def require_raw_socket_on(interface: str | None) -> None:
             raise CliError(Exit.NOT_FOUND, f"--lan: this machine has no interface {interface}") from None
 
 
+def may_test_as_client(options: argparse.Namespace) -> bool:
+    """Return whether `crier why` may send packets from this machine to a Service's addresses."""
+    # A pod is no client from outside: its node handles the connection without the LAN.
+    is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
+    return bool(options.lan) or not (options.no_client_test or is_in_pod)
+
+
 def may_send_frames(interface: str) -> bool:
     """Return whether this process may send Ethernet frames there.  A VPN's interface has no MAC address."""
     try:
         return hasattr(socket, "AF_PACKET") and len(hardware_address(interface)) == 6
     except OSError:
         return False
+
+
+async def read_neighbors() -> dict[str, str]:
+    """Return this machine's neighbor table: the MAC address of each IP address."""
+    return await trio.to_thread.run_sync(path_check.neighbours)
 
 
 async def resolve_all(interface: str, addresses: Iterable[str]) -> tuple[Answer, ...]:

@@ -11,7 +11,7 @@ import re
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, TextIO, TypeVar
 
 import msgspec
@@ -19,6 +19,7 @@ import trio
 
 from crier.diagnosis.message import to_json_type
 from crier.inspect.pod_client import PodClient, Via
+from crier.inspect.prefetch import Prefetched
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, LoginFailed, NotFound, Unavailable
 from crier.kube.transport import NoCluster
@@ -54,6 +55,8 @@ class Command:
     """Text for the user.  It goes to standard output, or to standard error if a document is printed."""
     service_namespace: str = ""
     """The namespace of Services that -n selects; "" for all."""
+    prefetched: Prefetched = field(default_factory=Prefetched)
+    """The results of this machine's tests that `head_start.py` has started."""
 
     @property
     def namespace(self) -> str:

@@ -11,8 +11,9 @@ import argparse
 import importlib
 import os
 import sys
+from functools import partial
 from itertools import pairwise
-from typing import Any
+from typing import Any, Final
 
 import crier
 from crier.ops.settings.flags import undo_typographic_dashes
@@ -21,6 +22,9 @@ from crier_cli.common.flags import FLAGS_WITH_VALUE
 from crier_cli.common.output import CannotWrite, Output, replace_closed_streams
 from crier_cli.common.parsers import BUILDERS, make_parser
 from crier_cli.common.subcommands import GROUPS, SUMMARIES
+
+WITH_HEAD_START: Final = ("status", "doctor", "why")
+"""The subcommands that `head_start.py` runs.  They have no `main`."""
 
 
 def dispatch(arguments: list[str]) -> int:
@@ -83,6 +87,12 @@ def _run(arguments: list[str]) -> int:
             errors.say(f"crier: there is no subcommand {subcommand}")
         _usage(errors)
         return Exit.USAGE
+    if subcommand in WITH_HEAD_START:
+        flags = make_parser(subcommand)
+        options = flags.parse_args(rest)
+        from crier_cli.common import head_start  # not for the help, because it needs networking libraries
+
+        return head_start.run(options, flags.prog, partial(module_of, subcommand))
     if subcommand in BUILDERS and {"-h", "--help"} & set(rest):
         make_parser(subcommand).parse_known_args(rest)  # prints the help, and exits
     return int(module_of(subcommand).main(rest))

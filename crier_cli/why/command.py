@@ -23,9 +23,8 @@ from crier.kube.model.service import Service
 from crier.ops.text import short_list
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster, require_kinds
-from crier_cli.common.command import CliError, Command, run_subcommand
+from crier_cli.common.command import CliError, Command
 from crier_cli.common.exit_status import Exit
-from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import DIAGNOSIS, waiting_for
 from crier_cli.why.client_path import ClientPath, PortResults, TestsBySender, drop_disproved
 from crier_cli.why.conclusion import Results, conclude
@@ -44,11 +43,6 @@ from crier_cli.why.service_path import ServicePath
 from crier_cli.why.speaker_probes import check_service, connect_as_client, find_vips, list_serving_nodes
 
 MAX_EVENTS: Final = 5
-
-
-def main(argv: list[str]) -> int:
-    flags = make_parser("why")
-    return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 
 async def show(command: Command) -> Exit:

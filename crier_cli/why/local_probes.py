@@ -13,11 +13,11 @@ reason why no test is sent, and `location.doubt` the reason why a failure would 
 from __future__ import annotations
 
 import errno
-import os
 import socket
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -31,11 +31,17 @@ from crier.inspect.local_probe import REACH_APPLICATION, Answer, ClientLocation,
 from crier.inspect.port_ranges import find_on_demand_ports, sort_main_ports_first
 from crier.kube.model.service import Service
 from crier.net import tcp_check
-from crier_cli.common.address_query import may_send_frames, require_raw_socket_on, resolve
+from crier_cli.common.address_query import (
+    may_send_frames,
+    may_test_as_client,
+    read_neighbors,
+    require_raw_socket_on,
+    resolve,
+)
 from crier_cli.common.command import Command
 from crier_cli.common.progress import waiting_for
 from crier_cli.why.client_location import Machine, find_location
-from speaker.controlplane.pages import lan_check, path_check
+from speaker.controlplane.pages import lan_check
 from speaker.controlplane.pages.kernel_routes import read_routes
 
 SYNS_PER_PORT: Final = 12
@@ -56,13 +62,11 @@ async def probe_from_this_machine(
     """
     interface = command.options.lan
     require_raw_socket_on(interface)
-    is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
-    # A pod is no client from outside: its node handles the connection without the LAN.
-    if not interface and (command.options.no_client_test or is_in_pod):
+    if not may_test_as_client(command.options):
         return ()
     # A stale entry in the neighbor table shows that this machine has missed a failover.  The tests would
     # correct the entry, so read the table first.
-    neighbors = path_check.neighbours()
+    neighbors = await command.prefetched.take("neighbors", read_neighbors)
     machine = Machine(
         read_routes(), set(neighbors.values()), urlsplit(command.api.transport.host).hostname or ""
     )
@@ -85,9 +89,8 @@ async def probe_from_this_machine(
         # shows that.
         skips_kernel_test = interface and not is_off_subnet(cluster, address)
         with waiting_for(f"replies from {address} to this machine"):
-            test = await _resolve(
-                cluster, LocalProbe(address, location, known_mac=neighbors.get(address, ""))
-            )
+            test = LocalProbe(address, location, known_mac=neighbors.get(address, ""))
+            test = await _resolve(command, cluster, test)
             async with turn:
                 test = await _try_ports(test, ports, full_ports)
                 if not skips_kernel_test:
@@ -110,12 +113,13 @@ def find_source(address: str) -> str:
     return ""
 
 
-async def _resolve(cluster: ClusterState, test: LocalProbe) -> LocalProbe:
+async def _resolve(command: Command, cluster: ClusterState, test: LocalProbe) -> LocalProbe:
     """Add the hosts that reply to ARP or NDP, if this machine can send raw frames on the address's LAN."""
     location = test.location
     if not location.interface or not may_send_frames(location.interface):
         return test
-    answer = _name_nodes(cluster, await resolve(location.interface, test.address))
+    query = location.interface, test.address
+    answer = _name_nodes(cluster, await command.prefetched.take(query, partial(resolve, *query)))
     # A node has replied, which proves that this machine is on the nodes' LAN.
     if any(answer.nodes):
         location = replace(location, doubt="")

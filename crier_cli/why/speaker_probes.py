@@ -26,7 +26,7 @@ from crier.diagnosis.history import list_moves
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.lan_document import LanDocument
-from crier.inspect.reader import LAN_CHECKERS
+from crier.inspect.pod_client import LAN_CHECKERS, make_test_path
 from crier.inspect.speaker_documents import WhyDocument
 from crier.kube.model.service import Service
 from crier_cli.common.cluster import fetch_from_speakers
@@ -59,9 +59,7 @@ async def check_service(
     """
     if not any(service.ingress_ips):
         return cluster
-    path = f"/why?{urlencode({'service': service.key})}"
-    if reaches_application:
-        path += "&datagrams=now"
+    path = make_test_path(service.key, sends_datagrams=reaches_application)
     for _ in range(ATTEMPTS):
         speakers = [
             each
@@ -146,8 +144,8 @@ def choose_speakers(cluster: ClusterState, vips: list[VipLine]) -> list[Speaker]
     ]
     speakers = {speaker.node: speaker for speaker in cluster.speakers if speaker.document}
     for vip in vips:
-        others = (node for node in vip.candidates if node in speakers and node != vip.owner)
-        nodes += islice(others, LAN_CHECKERS)
+        others = (speakers.keys() & vip.candidates) - {vip.owner}
+        nodes += sorted(others, key=lambda node: speakers[node].pod.name)[:LAN_CHECKERS]  # as in `head_start`
     chosen = (speakers[node] for node in dict.fromkeys(nodes) if node in speakers)
     return list(islice(chosen, MAX_TESTING_SPEAKERS))
 

@@ -157,14 +157,15 @@ async def test_the_probes_of_why_overlap(later_owner: str, autojump_clock: MockC
         return {}
 
     monkeypatch.setattr(why, "read_cluster", AsyncMock(return_value=cluster(placed={"web": "iris1"})))
+    monkeypatch.setattr(local_probes, "read_neighbors", AsyncMock(return_value={}))
     monkeypatch.setattr(local_probes, "find_source", lambda _: "")  # so that nothing is sent
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     play(why, "check_service", 5, lambda *_: cluster(placed={"web": later_owner}))
     play(why, "connect_as_client", 2, note_owner)
-    play(local_probes, "_resolve", 1, lambda _, probe: probe)
+    play(local_probes, "_resolve", 1, lambda *arguments: arguments[-1])
     play(local_probes, "_try_ports", 1, lambda probe, *_: probe)
     options = SimpleNamespace(service="web", lan=None, no_client_test=False, reach_application=False)
-    await why._test_service(SimpleNamespace(options=options, api=Api.at("http://127.0.0.1:1")))
+    await why._test_service(Command(options, Api.at("http://127.0.0.1:1"), None, None))
     # This machine connects only after the speakers have counted the real clients.
     assert started_at == {"check_service": 0, "connect_as_client": 0, "_resolve": 0, "_try_ports": 2}
     assert tested_owners == sorted({"iris1", later_owner})
