@@ -94,7 +94,7 @@ def find_only_problem(state: ClusterState, *, is_broken: bool = True) -> Step:
     )
     assert (explanation.conclusion, explanation.remedy) == expected
     for how in (render, render_all):
-        assert step.text in show(explanation, how)
+        assert step.text.summary in show(explanation, how)
         assert step.remedy in show(explanation, how)
     assert show(explanation).count(step.remedy) == 1
     assert egress_steps(state, "other") == []

@@ -105,7 +105,9 @@ def test_without_any_speaker_that_answers_why_repeats_the_election():
 
 def test_a_node_without_a_route_to_the_pods_does_not_count_as_serving():
     to_pod = Connection("10.1.0.1", 8080, "iris2", NO_ROUTE, service_port=80)
-    result = why(with_why(HEALTHY, "iris1", connections=(Connection(WEB, 80), to_pod)))
+    state = with_why(HEALTHY, "iris1", connections=(Connection(WEB, 80), to_pod))
+    result = explain(state, state.services[KEY], {"iris3": [LanConnection("iris1", WEB, 80, sent=3)]})
+    assert not any("spoofing" in each.text for each in result.steps)
     assert result.conclusion.summary.endswith("iris1 has no route to the pods on iris2")
     assert result.ports[0].serving_nodes == "partial"
 

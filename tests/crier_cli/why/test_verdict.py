@@ -101,7 +101,7 @@ def test_each_address_needs_proof() -> None:
     result = why(serving("TCP", addresses=(WEB, SECOND)), from_here(3))
     assert result.conclusion.startswith(
         "It works from this machine on TCP port 80, and no fault was found. "
-        "Not confirmed: no client has tested {SECOND}."
+        f"Not confirmed: no client has tested {SECOND}."
     )
 
 

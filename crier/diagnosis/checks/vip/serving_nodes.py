@@ -79,7 +79,9 @@ def _explain_ports(
     for (_, port), tests in failing.items():
         finding = _explain_pods(observed, node, tests)
         by_text.setdefault(str(finding), (finding, set()))[1].add(port)
-    yield from (replace(finding, ports=frozenset(ports)) for finding, ports in by_text.values())
+    for finding, ports in by_text.values():
+        explains = Symptom.PORT_FAILS if finding.symptom & Symptom.PODS_FAIL else Symptom.NONE
+        yield replace(finding, ports=frozenset(ports), scope=frozenset({observed.address}), explains=explains)
     by_error: dict[tuple[str, bool], list[Connection]] = {}
     for test in to_vip:
         if test.error and (key := (test.protocol, test.port)) not in failing:
