@@ -107,7 +107,7 @@ class Controller:
         self._labels = SelectedLabels()
         self.services = self._labels.mirror(Service.decode_for_controller, keep_changes=True)
         self.services.merge = Service.remember_placement
-        self.namespaces = self._labels.mirror(Namespace.decode_selected, keep_changes=True)
+        self.namespaces = self._labels.mirror(Namespace.decode, keep_changes=True)
         self.pools: Mirror[PoolObject] = Mirror(PoolObject.decode)
         self.nodes: Mirror[Node] = Mirror(Node.decode)
         self.states: Mirror[ConfigurationState] = Mirror(ConfigurationState.decode)

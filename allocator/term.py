@@ -103,7 +103,7 @@ class Term:
             # A Service that lacks only its second IP family is not listed.
             pending=tuple(sorted(set(controller.allocator.pending) - table.assignments.keys())),
             refusals=list_refusals(controller),
-            problems=tuple(controller.config.problems),
+            problems=tuple(map(str, controller.config.problems)),
             pod_failover_enabled=self._settings.pod_failover,
             waiting_for=tuple(rivals),
         )

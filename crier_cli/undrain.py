@@ -20,7 +20,8 @@ from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.election.cluster_state import group_by_service
 from crier.election.moves import find_cordoned_nodes, should_routers_avoid_node
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.kube.model.node import EXCLUDE_LABEL, MAX_DRAINED
+from crier.kube.model.annotation_values import MAX_DRAINED
+from crier.kube.model.node import EXCLUDE_LABEL
 from crier_cli.common.address_query import require_raw_socket_on
 from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_node
 from crier_cli.common.command import CliError, Command, run_subcommand

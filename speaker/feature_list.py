@@ -88,9 +88,7 @@ def _needs_node_entry_report(situation: Situation) -> bool:
 
 def _has_bgp_failover(situation: Situation) -> bool:
     """Return whether a BGPPeer has `crier.dev/gossip-failover`, or a published MED must be withdrawn."""
-    # None stands for an invalid value, of which the feature warns.
-    is_annotated = any(peer.gossip_failover is not False for peer in situation.bgp_peers)
-    return is_annotated or situation.has_published_med
+    return any(peer.gossip_failover for peer in situation.bgp_peers) or situation.has_published_med
 
 
 # Keeps connections alive when a VIP moves, with a BPF program.

@@ -13,7 +13,7 @@ from allocator.addresses.reconcile import Allocator
 from allocator.feature_set import PassFeatures
 from allocator.steps import Steps
 from crier.kube.model.advertisement import L2Advertisement, L2AdvertisementObject, read_l2_advertisements
-from crier.kube.model.errors import object_name_in_error
+from crier.kube.model.errors import Problem
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.selector import label_keys
@@ -30,7 +30,7 @@ class ConfigReader:
 
     def __init__(self, allocator: Allocator, labels: SelectedLabels, features: PassFeatures) -> None:
         """Start without pools.  `features` add the addresses from DHCP or the LAN's IPv6 prefix to them."""
-        self.problems: tuple[str, ...] = ()
+        self.problems: tuple[Problem, ...] = ()
         """Faults of the newest pools."""
         self.errors = 0
         """How often changed pools have had faults."""
@@ -46,9 +46,9 @@ class ConfigReader:
 
         This generator yields between its steps, so that the controller's other tasks can run.
         """
-        errors = tuple(f"{key.partition('/')[2]}: {why}" for key, why in sorted(mirror.errors.items()))
-        objects = sorted(mirror.objects.values(), key=lambda pool: pool.name)
-        seen = errors, [pool.allocation_inputs for pool in objects], self._features.pool_inputs
+        errors = tuple(Problem(key.partition("/")[2], why) for key, why in sorted(mirror.errors.items()))
+        objects = [pool.without_status() for _, pool in sorted(mirror.objects.items())]
+        seen = errors, objects, self._features.pool_inputs
         if seen == self._pools_seen or not self._labels.keep_keys(_selected_keys(objects)):
             return False
         self._pools_seen = seen
@@ -56,13 +56,13 @@ class ConfigReader:
         pools = self._features.resolve_pools(valid_pools)
         withheld = {pool.name for pool in valid_pools} - {pool.name for pool in pools}  # after a failure
         self.problems = (*errors, *problems)
-        faulty_pools = withheld.union(map(object_name_in_error, self.problems))
+        faulty_pools = withheld.union(problem.name for problem in self.problems)
         yield from self._allocator.use_pools_in_steps(pools, faulty_pools, now)
         if self._allocator.has_valid_pools:  # False only if all pools have been faulty since the start
             log.info("config_accepted", pools=[pool.name for pool in pools])
         if self.problems:
             self.errors += 1
-            log.error("config_rejected", problems=self.problems)
+            log.error("config_rejected", problems=list(map(str, self.problems)))
         return True
 
     def read_advertisements(self, mirror: Mirror[L2AdvertisementObject]) -> None:

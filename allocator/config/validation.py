@@ -5,19 +5,20 @@ whole cluster, so that people find all faults in one place.  It also records an 
 object.
 
 The results are *findings*: *faults*, for which speakers refuse an object, and warnings.  Each `read_*`
-function returns the valid objects and, second, the error texts.
+function returns the valid objects and, second, the errors.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
 from crier.kube import resources
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
+from crier.kube.model.annotations import Kind, find_invalid_values
 from crier.kube.model.bfdprofile import BfdProfileObject, read_bfd_profiles
 from crier.kube.model.bgpadvertisement import (
     BgpAdvertisementObject,
@@ -26,11 +27,10 @@ from crier.kube.model.bgpadvertisement import (
 )
 from crier.kube.model.bgppeer import BgpPeerObject, read_bgp_peers
 from crier.kube.model.community import CommunityObject, read_communities
-from crier.kube.model.errors import quote
-from crier.kube.model.gateways import explain_invalid_gateways
+from crier.kube.model.errors import CONFIGURATION_ERROR, LIKELY_MISTAKE, Problem, quote
+from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
 from crier.kube.model.pool import PoolIndex, PoolObject
-from crier.kube.model.states import CONFIGURATION_ERROR
 from crier.kube.model.wire import SpecObject
 from crier.kube.resources import Resource
 from crier.policy.common_mistakes import explain_misaligned_cidr
@@ -38,14 +38,11 @@ from crier.policy.node_addresses import find_node_addresses
 
 UNKNOWN_REFERENCE: Final = "UnknownReference"
 """Reason of a finding about a missing object.  The configuration is still valid, as in MetalLB."""
-LIKELY_MISTAKE: Final = "LikelyMistake"
-"""Reason of a finding about a valid setting that is probably a mistake."""
-INVALID_GATEWAYS: Final = "InvalidGateways"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConfigObjects:
-    """The newest objects in Crier's namespace, and the nodes."""
+    """The newest objects in Crier's namespace, the nodes and the namespaces."""
 
     pools: tuple[PoolObject, ...] = ()
     l2_advertisements: tuple[L2AdvertisementObject, ...] = ()
@@ -54,6 +51,7 @@ class ConfigObjects:
     profiles: tuple[BfdProfileObject, ...] = ()
     communities: tuple[CommunityObject, ...] = ()
     nodes: tuple[Node, ...] = ()
+    namespaces: tuple[Namespace, ...] = ()
     undecoded: Mapping[Resource, Mapping[str, str]] = field(default_factory=dict)
     """The decoding error of each malformed object, by its kind and `namespace/name`."""
 
@@ -73,6 +71,13 @@ class ConfigFinding:
     missing: str = ""
     """With UNKNOWN_REFERENCE: the kind of the object that does not exist."""
 
+    @classmethod
+    def about(
+        cls, resource: Resource, source: Any, text: str, reason: str = CONFIGURATION_ERROR, missing: str = ""
+    ) -> ConfigFinding:
+        namespace = source.namespace if resource.namespaced else ""
+        return cls(resource, namespace, source.name, source.uid, text, reason, missing)
+
     def __str__(self) -> str:
         return f"{self.resource.kind} {self.name}: {self.text}"
 
@@ -85,7 +90,8 @@ def validate(objects: ConfigObjects, pools: PoolIndex) -> tuple[ConfigFinding, .
     # Match the advertisements with their pools, only to get the errors: an aggregation length that does not
     # fit a pool, or two advertisements that give one route different attributes.
     _, conflicts = attach_bgp_advertisements(ads, pools.pools.values(), node_labels)
-    kinds: list[tuple[Resource, Sequence[SpecObject[Any]], Iterable[str]]] = [
+    # The errors of pools are left to `reader.py`, because the allocator needs them.
+    kinds: list[tuple[Resource, Sequence[Any], Iterable[Problem]]] = [
         (
             resources.L2_ADVERTISEMENTS,
             objects.l2_advertisements,
@@ -95,21 +101,27 @@ def validate(objects: ConfigObjects, pools: PoolIndex) -> tuple[ConfigFinding, .
         (resources.BGP_PEERS, objects.peers, find_peer_errors(objects.peers)),
         (resources.BFD_PROFILES, objects.profiles, read_bfd_profiles(objects.profiles)[1]),
         (resources.COMMUNITIES, objects.communities, alias_problems),
+        (resources.IP_ADDRESS_POOLS, objects.pools, ()),
+        (resources.NODES, objects.nodes, ()),
+        (resources.NAMESPACES, objects.namespaces, ()),
     ]
     alias_names = {entry.name for each in objects.communities for entry in each.spec.communities or ()}
     faults: list[ConfigFinding] = []
+    warnings = [*_find_missing(objects, alias_names), *_find_likely_mistakes(objects, pools)]
     for resource, of_kind, problems in kinds:
+        by_name = {each.name: each for each in of_kind}
         for key, reason in sorted(objects.undecoded.get(resource, {}).items()):
             namespace, _, name = key.rpartition("/")
-            uid = next((obj.uid for obj in of_kind if obj.key == key), "")
+            uid = by_name[name].uid if name in by_name else ""
             faults.append(ConfigFinding(resource, namespace, name, uid, reason))
-        faults.extend(_findings(resource, of_kind, problems))
-    return (
-        *faults,
-        *_find_missing(objects, alias_names),
-        *_find_likely_mistakes(objects, pools),
-        *_check_gateways(objects.pools),
-    )
+        faults += (ConfigFinding.about(resource, by_name[each.name], each.text) for each in problems)
+        warnings += (
+            ConfigFinding.about(resource, each, str(invalid), invalid.reason)
+            for each in of_kind
+            for invalid in find_invalid_values(each.annotations, cast("Kind", resource.kind))
+            if invalid.reason != CONFIGURATION_ERROR  # that is among the object's errors
+        )
+    return (*faults, *warnings)
 
 
 def _without_secret(peer: BgpPeerObject) -> BgpPeerObject:
@@ -118,22 +130,11 @@ def _without_secret(peer: BgpPeerObject) -> BgpPeerObject:
     return replace(peer, spec=spec)
 
 
-def find_peer_errors(peers: Iterable[BgpPeerObject]) -> tuple[str, ...]:
+def find_peer_errors(peers: Iterable[BgpPeerObject]) -> tuple[Problem, ...]:
     """Return the errors of BGPPeers that can be seen without their Secrets."""
     # A peer with a password keeps its passwordSecret, because having both is such an error.
     checked = [peer if peer.spec.password else _without_secret(peer) for peer in peers]
     return read_bgp_peers(checked, {}, {})[1]  # without BFDProfiles and Secrets
-
-
-def _findings(
-    resource: Resource, objects: Iterable[SpecObject[Any]], problems: Iterable[str]
-) -> Iterator[ConfigFinding]:
-    """Yield a finding for each error text, which begins with the name of the object."""
-    by_name = {obj.name: obj for obj in objects}
-    for problem in problems:
-        name, _, text = problem.partition(": ")
-        if obj := by_name.get(name):
-            yield ConfigFinding(resource, obj.namespace, obj.name, obj.uid, text)
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,9 +154,7 @@ class _Targets:
         for index, name in enumerate(named or ()):
             if name and name not in self.names:
                 text = f"spec.{path.format(index)}: there is no {what} {quote(name)}: {self.effect}"
-                yield ConfigFinding(
-                    resource, obj.namespace, obj.name, obj.uid, text, UNKNOWN_REFERENCE, self.kind
-                )
+                yield ConfigFinding.about(resource, obj, text, UNKNOWN_REFERENCE, self.kind)
 
 
 def _find_missing(objects: ConfigObjects, alias_names: Collection[str]) -> Iterator[ConfigFinding]:
@@ -201,15 +200,4 @@ def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[
                 "If this is the nodes' subnet, leave out its network and broadcast address"
             )
         for explanation in explanations:
-            yield ConfigFinding(
-                resources.IP_ADDRESS_POOLS, pool.namespace, pool.name, pool.uid, explanation, LIKELY_MISTAKE
-            )
-
-
-def _check_gateways(pools: Iterable[PoolObject]) -> Iterator[ConfigFinding]:
-    """Find the pools with an invalid annotation `crier.dev/gateways`, the routers of their subnets."""
-    for pool in pools:
-        if why := explain_invalid_gateways(pool.gateways):
-            yield ConfigFinding(
-                resources.IP_ADDRESS_POOLS, pool.namespace, pool.name, pool.uid, why, INVALID_GATEWAYS
-            )
+            yield ConfigFinding.about(resources.IP_ADDRESS_POOLS, pool, explanation, LIKELY_MISTAKE)

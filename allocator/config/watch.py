@@ -7,7 +7,6 @@ Events.  A `Mirror` is the local copy of all objects of one kind.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -21,6 +20,7 @@ from crier.kube.model.bfdprofile import BfdProfileObject
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.community import CommunityObject
+from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
 from crier.kube.model.pool import PoolIndex, PoolObject
 from crier.kube.resources import Resource
@@ -40,19 +40,19 @@ class ConfigWatch:
         changed: Callable[[], None],
         pools: Mirror[PoolObject],
         nodes: Mirror[Node],
+        namespaces: Mirror[Namespace],
         l2_advertisements: Mirror[L2AdvertisementObject],
         peers: Mirror[BgpPeerObject],
         *,
         namespace: str,
     ) -> None:
-        """Share four mirrors with the controller, so that these kinds need no second watch."""
+        """Share five mirrors with the controller, so that these kinds need no second watch."""
         self.l2_advertisements = l2_advertisements
         self.bgp_advertisements = Mirror(BgpAdvertisementObject.decode)
         self.peers = peers
         self.profiles = Mirror(BfdProfileObject.decode)
         self.communities = Mirror(CommunityObject.decode)
-        self._pools = pools
-        self._nodes = nodes
+        self._pools, self._nodes, self._namespaces = pools, nodes, namespaces
         self._api = api
         self._changed = changed
         self._namespace = namespace
@@ -84,16 +84,14 @@ class ConfigWatch:
 
     def _objects(self) -> ConfigObjects:
         return ConfigObjects(
-            # The counters change with every allocation, and are not validated.
-            pools=tuple(
-                replace(pool, counters=None, resource_version="") for pool in self._pools.objects.values()
-            ),
+            pools=tuple(pool.without_status() for pool in self._pools.objects.values()),
             l2_advertisements=tuple(self.l2_advertisements.objects.values()),
             bgp_advertisements=tuple(self.bgp_advertisements.objects.values()),
             peers=tuple(self.peers.objects.values()),
             profiles=tuple(self.profiles.objects.values()),
             communities=tuple(self.communities.objects.values()),
             nodes=tuple(self._nodes.objects.values()),
+            namespaces=tuple(self._namespaces.objects.values()),
             undecoded={resource: dict(mirror.errors) for resource, mirror in self._kinds()},
         )
 

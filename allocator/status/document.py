@@ -6,7 +6,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Final
 
@@ -16,6 +15,7 @@ from allocator.controller import Controller
 from allocator.events import ServiceEvent
 from crier.inspect.speaker_documents import HinderedServices, PoolUsage, ServiceAllocation
 from crier.kube.model.addresses import Network
+from crier.kube.model.errors import Problem
 from crier.kube.model.pool import Counters, Pool, PoolObject, ends_in_0_or_255
 from crier.kube.resources import IP_ADDRESS_POOLS
 
@@ -25,8 +25,6 @@ _HUGE_HOST_BITS: Final = 62
 
 CONDITION_TYPE: Final = "poolReconcilerValid"
 """The condition in the controller's ConfigurationState that has the pools' errors."""
-OTHER_POOL: Final = re.compile(r'overlaps with already defined CIDR "[^"]*" in pool "([^"]*)"')
-"""Finds the name of the second pool in a message about overlapping pools."""
 
 
 def pool_capacity(pool: Pool) -> Usage:
@@ -58,7 +56,7 @@ def count_pool_addresses(pool: Pool, table: AllocationTable) -> Counters:
 
 
 def pool_findings(
-    problems: Iterable[str], pools: Iterable[PoolObject], namespace: str
+    problems: Iterable[Problem], pools: Iterable[PoolObject], namespace: str
 ) -> list[ConfigFinding]:
     """Return a finding for each pool with a fault.  If two pools overlap, each of the two has a finding.
 
@@ -66,13 +64,9 @@ def pool_findings(
     """
     objects = {pool.name: pool for pool in pools}
     findings: list[ConfigFinding] = []
-    for problem in problems:
-        name, _, text = problem.partition(": ")  # each problem begins with the name of its pool
-        names = {name, *OTHER_POOL.findall(text)}
-        faulty = [objects[each] for each in sorted(names) if each in objects]
-        findings += [
-            ConfigFinding(IP_ADDRESS_POOLS, pool.namespace, pool.name, pool.uid, text) for pool in faulty
-        ]
+    for name, text, overlapped_pool in problems:
+        faulty = [objects[each] for each in sorted({name, overlapped_pool}) if each in objects]
+        findings += (ConfigFinding.about(IP_ADDRESS_POOLS, pool, text) for pool in faulty)
         if not faulty:  # a pool that could not be decoded has no object, and so no UID
             findings.append(ConfigFinding(IP_ADDRESS_POOLS, namespace, name, "", text))
     return findings

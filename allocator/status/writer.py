@@ -22,11 +22,10 @@ from allocator.writes.overwrites import OverwriteDetector
 from crier.kube.client import Api, decode_document
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, Invalid, NotFound
 from crier.kube.events import Recorder, Reference
-from crier.kube.model.errors import DecodeError
+from crier.kube.model.errors import CONFIGURATION_ERROR, DecodeError
 from crier.kube.model.pod import Pod
 from crier.kube.model.states import (
     COMPONENT_LABEL,
-    CONFIGURATION_ERROR,
     ERROR,
     Result,
     condition_document,
@@ -78,6 +77,7 @@ class ConfigStatusWriter:
             self._wakeup.set,
             controller.pools,
             controller.nodes,
+            controller.namespaces,
             controller.l2_advertisements,
             controller.peers,
             namespace=namespace,
@@ -207,7 +207,7 @@ class ConfigStatusWriter:
         state = self._controller.states.objects.get(key)
         existing = state.conditions if state is not None else ()
         condition = make_validity_condition(
-            status_document.CONDITION_TYPE, "; ".join(self._controller.config.problems)
+            status_document.CONDITION_TYPE, "; ".join(map(str, self._controller.config.problems))
         )
         result, summary = summarize_conditions([condition])  # `result` is Valid or Invalid
         has_current_condition = condition in existing

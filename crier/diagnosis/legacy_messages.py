@@ -21,7 +21,6 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.objects import Event
 from crier.inspect.speaker_documents import BalancingStatus, HinderedServices, KeepingStatus, Mistake
 from crier.kube.model.announcement import LENGTHS, NODE, PROTOCOL, WHY, Announcement
-from crier.kube.model.errors import object_name_in_error
 from crier.kube.model.node import EXCLUDE_LABEL
 from crier.kube.model.states import ERROR
 from crier.ops.remedies import Remedy
@@ -91,7 +90,7 @@ def read_mistake(message: str, cluster: ClusterState) -> Mistake:
     if peer := _PEER.search(text):
         return Mistake(text, "BGPPeer", peer[1])
     # The text has the form `NAME: FIELD: TEXT`.
-    name = object_name_in_error(text)
+    name = text.partition(": ")[0]
     # The kind is known only if exactly one object has this name.
     kinds = ["BGPAdvertisement" for each in cluster.bgp_advertisements if each.name == name]
     kinds += ["BGPPeer" for each in cluster.peers if each.name == name]

@@ -53,7 +53,7 @@ class Configuration(Struct, frozen=True, eq=False):
         """
         valid_pools, pool_problems = read_pools(pools)
         ads, ad_problems = read_l2_advertisements(advertisements)
-        return cls.of(resolve(valid_pools), ads), (*pool_problems, *ad_problems)
+        return cls.of(resolve(valid_pools), ads), tuple(map(str, (*pool_problems, *ad_problems)))
 
     def advertisements(self, pool: Pool, service: Service) -> tuple[L2Advertisement, ...]:
         """Return the advertisements that select the pool and the Service."""

@@ -34,10 +34,11 @@ from crier.kube.model.annotations import (
     SHARE_LOCAL_ANNOTATION,
     Annotations,
     Name,
+    find_invalid_values,
     find_replacing_field,
     is_for_other_load_balancer,
     is_ineffective,
-    read_choice,
+    read_value,
 )
 from crier.kube.model.annotations import read_with_either_prefix as read_annotation
 from crier.kube.model.egress import NO_EFFECT, EgressMistake, read_egress
@@ -138,9 +139,8 @@ def explain_useless_on_node_address(
         return  # the remaining annotations apply to the address of the other IP family
     if service.is_pinned_by_user:  # a user has chosen its node
         yield f'annotation "{NODE_ANNOTATION}" has no effect: {reason}, and cannot move'
-    if read_choice(annotations, BALANCE_ANNOTATION) == "true":
-        key = BALANCE_ANNOTATION
-        yield f'annotation "{key}" has no effect: {reason}, which serves it alone'
+    if read_value(annotations, BALANCE_ANNOTATION, default=False):
+        yield f'annotation "{BALANCE_ANNOTATION}" has no effect: {reason}, which serves it alone'
 
 
 def explain_unknown_annotations(annotations: Annotations) -> tuple[str, ...]:
@@ -197,12 +197,11 @@ def guess_intended_annotation(key: str, similarity: float = 0.6) -> str:
 def _explain_values(annotations: Annotations) -> Iterator[str]:
     """Yield a warning for each known annotation whose value is silently ignored."""
     for prefix in (PREFIX, OLD_PREFIX):
-        key = Name(prefix + ALLOW_SHARED_IP)
+        key = Name[str](prefix + ALLOW_SHARED_IP)
         if variable := find_unsubstituted_variable(annotations.get(key, "")):  # such as ${NAME}
             yield f'annotation "{key}" contains {variable}, which nothing has replaced by its value'
-    for key in sorted(DECLARED.keys() & annotations.keys()):
-        if (choices := DECLARED[key].choices) and not read_choice(annotations, key):
-            yield f'annotation "{key}" has no effect with this value: write "{choices[0]}"'
+    for invalid in find_invalid_values(annotations, "Service"):
+        yield f'annotation "{invalid.name}" has no effect with this value: {invalid.why}'
     # `crier.dev/share-local` lets Services share an address although their traffic policies or selectors
     # differ.  It only relaxes the rules for a sharing key, so it needs one.
     if SHARE_LOCAL_ANNOTATION in annotations and not read_annotation(annotations, ALLOW_SHARED_IP):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from typing import Generic, Protocol, TypeVar
 
-from crier.kube.model.errors import object_name_in_error
+from crier.kube.model.errors import Problem
 
 
 class ConfigObject(Protocol):
@@ -56,18 +56,16 @@ class PreviousVersions(Generic[T]):
 class LastValid(Generic[T, V]):
     """Reads the objects of one kind, and keeps the last valid version of each."""
 
-    def __init__(self, read: Callable[[Iterable[T]], tuple[V, Sequence[str]]]) -> None:
-        """Wrap a parser.  `read` returns what is valid in the objects, and errors that begin with an object's
-        name.
-        """
+    def __init__(self, read: Callable[[Iterable[T]], tuple[V, Sequence[Problem]]]) -> None:
+        """Wrap a parser, which returns what is valid in the objects, and their errors."""
         self._read = read
         self._versions = PreviousVersions[T]()
 
-    def read(self, newest: Iterable[T]) -> tuple[V, Sequence[str]]:
+    def read(self, newest: Iterable[T]) -> tuple[V, Sequence[Problem]]:
         """Return what is valid in the objects to use, and all errors of the newest versions."""
         newest = tuple(newest)
         value, problems = self._read(newest)
-        chosen = self._versions.choose(newest, set(map(object_name_in_error, problems)))
+        chosen = self._versions.choose(newest, {problem.name for problem in problems})
         # If a previous version was chosen, parse again with it, but keep the errors of the newest versions.
         if chosen != newest:
             value, _ = self._read(chosen)

@@ -1,7 +1,7 @@
 """Finds load balancer annotations that would have no effect, in the manifests that `crier check` reads.
 
-An annotation may be misspelled (`crier.dev/egres`), be on the wrong kind of object or in a pod template, be
-written as a label, or have an unusable value.  Mistakes of which Crier's controller warns are left out,
+An annotation may be misspelled (`crier.dev/egres`), be on the wrong kind of object or in a pod template, or
+be written as a label.  Mistakes of which Crier's controller warns, such as invalid values, are left out,
 because `crier check` also runs the controller's own code.
 
 The module `names` declares the valid annotations; `names.ON_ANY_KIND` has each with the kind of object that
@@ -12,18 +12,14 @@ it belongs on.  On the `BOOKKEEPING_KINDS`, such as Leases, Crier writes further
 from __future__ import annotations
 
 import difflib
-import re
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
 from crier.kube.model import annotations as names
-from crier.kube.model.bgppeer import NO_MED_IN_FRR_K8S, BgpPeerObject, parse_switch
-from crier.kube.model.gateways import InvalidGateways, parse_gateways
-from crier.kube.model.node import parse_drain
-from crier.kube.model.pool import Pool
-from crier.ops.text import escape_and_cut, find_unsubstituted_variable
+from crier.kube.model.bgppeer import NO_MED_IN_FRR_K8S, BgpPeerObject
+from crier.kube.model.pool import Pool, PoolObject
+from crier.ops.text import escape_and_cut
 from crier.policy.common_mistakes import guess_intended_annotation
 from crier_cli.check.documents import Fields
 from crier_cli.check.without_effect import MIN_SIMILARITY, Remark, get_mapping
@@ -37,20 +33,6 @@ _PLACES: Final = (
 )
 """The fields in which users put annotations, rightly or by mistake."""
 _PREFIX: Final = "crier.dev"
-_NODE_NAME: Final = re.compile(r"[a-z0-9]([-.a-z0-9]*[a-z0-9])?")
-_VALUE_TESTS: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
-    names.NODE_ANNOTATION: (_NODE_NAME.fullmatch, "the name of one node"),
-    names.GATEWAYS_ANNOTATION: (
-        lambda text: text.replace(",", " ").split(),
-        "a router, such as 192.0.2.1/24",
-    ),
-    names.SHARE_ACROSS_NAMESPACES: (str.strip, '"false"'),  # any other bad value makes the pool invalid
-    names.ALERT_UNANNOUNCED: (lambda text: text.strip().lower() in ("true", "false"), '"false"'),
-    names.GOSSIP_FAILOVER_ANNOTATION: (lambda text: parse_switch(text) is not None, '"true"'),
-    # The second result of `parse_drain` is an error text.
-    names.DRAIN_ANNOTATION: (lambda text: text.strip() and not parse_drain(text)[1], '"*", or IP addresses'),
-}
-"""For each annotation whose bad values are silently ignored: a test of the value, and what to write."""
 
 
 def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark]:
@@ -70,8 +52,8 @@ def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark
             if mistake := _check_name(kind, path, key[: names.MAX_TEXT]):
                 cause, fix = mistake
                 yield Remark(fields.lines[key], f"{path}: {escape_and_cut(key, 100)} {cause}", fix)
-    if is_served or kind != "Service":
-        yield from _check_values(kind, get_mapping(document, "metadata", "annotations"))
+    if is_served:
+        yield from _check_disabled_egress(get_mapping(document, "metadata", "annotations"))
 
 
 @lru_cache(maxsize=1024)
@@ -119,16 +101,9 @@ def _check_spelling(kind: str, key: str) -> tuple[str, str] | None:
     return "is unknown and has no effect", f"write {meant}{place}"
 
 
-def _check_values(kind: str, annotations: Fields) -> Iterator[Remark]:
-    texts = {key: "" if value is None else str(value) for key, value in annotations.items()}
-    for key, (is_usable, wanted) in _VALUE_TESTS.items():
-        is_read = key in texts and names.ON_ANY_KIND[key].kind == kind
-        # A value with a variable such as ${NODE} is not final yet.
-        if is_read and not is_usable(texts[key]) and not find_unsubstituted_variable(texts[key]):
-            cause = f"{_ANNOTATIONS}: {key} has no effect with this value"
-            yield Remark(annotations.lines[key], cause, f"write {wanted}, or remove the annotation")
-    if kind == "Service" and texts.get(names.EGRESS_ANNOTATION, "").strip().lower() == "false":
-        for key in sorted(texts.keys() & {names.EGRESS_TO_ANNOTATION, names.EGRESS_EXCEPT_ANNOTATION}):
+def _check_disabled_egress(annotations: Fields) -> Iterator[Remark]:
+    if str(annotations.get(names.EGRESS_ANNOTATION)).strip().lower() == "false":
+        for key in sorted(annotations.keys() & {names.EGRESS_TO_ANNOTATION, names.EGRESS_EXCEPT_ANNOTATION}):
             cause = f'{_ANNOTATIONS}: {key} has no effect while {names.EGRESS_ANNOTATION} is "false"'
             yield Remark(annotations.lines[key], cause, 'write "true" there, or remove both')
 
@@ -143,15 +118,14 @@ def find_pin(service: Fields) -> Iterator[Remark]:
         yield Remark(annotations.lines[key], f"{_ANNOTATIONS}: {key} pins the VIP, but {why}", fix)
 
 
-def find_useless_gateways(document: Fields, pool: Pool) -> Iterator[Remark]:
+def find_useless_gateways(document: Fields, decoded: PoolObject, pool: Pool) -> Iterator[Remark]:
     """Find routers in a pool's annotation `crier.dev/gateways` whose IP family the pool does not have."""
     annotations, key = get_mapping(document, "metadata", "annotations"), names.GATEWAYS_ANNOTATION
-    with suppress(InvalidGateways):  # that has an error of its own
-        for gateway in parse_gateways(str(annotations.get(key) or "")):
-            if gateway.version not in pool.versions:
-                why = f"the pool has no IPv{gateway.version} address"
-                cause = f"{_ANNOTATIONS}: {gateway} in {key} has no effect: {why}"
-                yield Remark(annotations.lines[key], cause, "remove it, or add such addresses to the pool")
+    for gateway in names.read_value(decoded.annotations, key, default=()):
+        if gateway.version not in pool.versions:
+            why = f"the pool has no IPv{gateway.version} address"
+            cause = f"{_ANNOTATIONS}: {gateway} in {key} has no effect: {why}"
+            yield Remark(annotations.lines[key], cause, "remove it, or add such addresses to the pool")
 
 
 def uses_frr_k8s(document: Fields) -> bool:

@@ -19,14 +19,13 @@ from typing import Any, Final
 
 import msgspec
 
-from allocator.config.validation import LIKELY_MISTAKE, ConfigObjects, validate
+from allocator.config.validation import ConfigObjects, validate
 from allocator.features.webhook import conversion
 from allocator.features.webhook.admission import DECODERS
-from allocator.status.document import OTHER_POOL
 from crier.kube import resources as api
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.bgppeer import BASIC_AUTH, read_bgp_peers
-from crier.kube.model.errors import DecodeError
+from crier.kube.model.errors import LIKELY_MISTAKE, DecodeError
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool, PoolIndex, read_pools
@@ -288,17 +287,16 @@ class Checker:
         """Report invalid and overlapping pools, and return the valid ones."""
         sources = self._manifests.sources[api.IP_ADDRESS_POOLS]
         pools, problems = read_pools(self._manifests.decoded(api.IP_ADDRESS_POOLS))
-        for problem in problems:
-            name, _, cause = problem.partition(": ")
+        for name, cause, overlapped_pool in problems:
             fix = _FIX_FIELD
-            # The pool overlaps another one, whose name is in the error text.
-            if (overlapped := OTHER_POOL.search(cause)) and overlapped[1] in sources:
-                fix = f"remove these addresses here or at {sources[overlapped[1]].place}"
+            if overlapped_pool:
+                fix = f"remove these addresses here or at {sources[overlapped_pool].place}"
             else:
                 self._manifests.incomplete_kinds.add(api.IP_ADDRESS_POOLS.kind)
             self._report(sources[name], cause, fix)
         for pool in pools:
-            self._manifests.warn(sources[pool.name], find_useless_gateways(sources[pool.name].document, pool))
+            source = sources[pool.name]
+            self._manifests.warn(source, find_useless_gateways(source.document, source.decoded, pool))
         return pools
 
     def _check_configuration(self, pools: tuple[Pool, ...]) -> None:
@@ -312,6 +310,7 @@ class Checker:
             communities=self._manifests.decoded(api.COMMUNITIES),
             # Advertisements contradict each other only on a node that both select.
             nodes=self._manifests.decoded(api.NODES) or (Node(name="any"),),
+            namespaces=self._manifests.decoded(api.NAMESPACES),
         )
         for mistake in validate(objects, PoolIndex(pools)):
             source = self._manifests.sources[mistake.resource][mistake.name]

@@ -26,9 +26,10 @@ from crier.inspect.move_tests import Verdict
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.errors import Conflict, NotFound
+from crier.kube.model.annotation_values import MAX_DRAINED, parse_drain
 from crier.kube.model.annotations import CHOSEN_NODE_ANNOTATION, NODE_ANNOTATION
 from crier.kube.model.move_history import MOVES_ANNOTATION, PastMove
-from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, EXCLUDE_LABEL, MAX_DRAINED, parse_drain
+from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, EXCLUDE_LABEL
 from crier.kube.model.service import Service
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NODES, SERVICES

@@ -100,7 +100,7 @@ def _check_pools(cluster: ClusterState, only: Collection[str]) -> list[Finding]:
     _, problems = read_pools(pool for pool in cluster.pools.values() if not only or pool.name in only)
     correct = Remedy("correct this IPAddressPool")
     checks = [
-        step_finding(StepName.POOLS, "error", problem, correct, grade="follows") for problem in problems
+        step_finding(StepName.POOLS, "error", str(problem), correct, grade="follows") for problem in problems
     ]
     names = {pool.name for pool in cluster.pools.values()}
     if names and (unknown := sorted(set(only) - names)):

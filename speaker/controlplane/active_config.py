@@ -10,16 +10,16 @@ does.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 
 from crier.election.cluster_state import Configuration, parse_status_addresses
+from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.annotations import ALLOCATED_FROM
-from crier.kube.model.errors import object_name_in_error
 from crier.kube.model.pool import PoolObject, ResolvePools, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import Condition, make_validity_condition
-from crier.kube.resources import IP_ADDRESS_POOLS
+from crier.kube.resources import IP_ADDRESS_POOLS, L2_ADVERTISEMENTS
 from crier.policy.last_valid import LastValid
 from speaker.controlplane.status import configuration_state as configstate
 
@@ -44,31 +44,32 @@ class ActiveConfig:
         """The objects from which `in_use` was made."""
         self._newest: Configuration | None = None
         """Made from the newest objects.  It becomes `in_use` once it has all announced addresses."""
-        self._problems = ""
-        self._faulty_pools: frozenset[str] = frozenset()
-        """The names of the pools that have errors."""
+        self.mistakes: tuple[Mistake, ...] = ()
+        """The errors of the newest objects."""
+
+    @property
+    def _problems(self) -> str:
+        return "; ".join(each.text for each in self.mistakes)
 
     def update(
         self,
         pools: Iterable[PoolObject],
         advertisements: Iterable[L2AdvertisementObject],
-        errors: Mapping[str, str],
+        undecoded: Iterable[Mistake],
         announced: Iterable[Service],
         resolve: ResolvePools = tuple,
     ) -> None:
         """Use what is valid in the newest objects, if it contains all announced addresses.
 
-        `errors`: for each object that could not be decoded, the reason.
+        `undecoded`: the errors of the objects that could not be decoded.
         `announced`: the Services that any node announces.
         `resolve`: fills in the addresses of the pools that get them at run time, by DHCP or from the LAN's
         IPv6 prefix.  The default, `tuple`, leaves the pools as they are.
         """
-        pools, advertisements = tuple(pools), tuple(advertisements)
-        # leave out the status of the pools, because it changes with each allocation
-        objects = ([(pool.name, pool.labels, pool.spec) for pool in pools], advertisements, dict(errors))
+        objects = tuple(pool.without_status() for pool in pools), tuple(advertisements), tuple(undecoded)
         if self._inputs != (objects, resolve) or self._newest is None:
             self._inputs = (objects, resolve)
-            self._newest = self._read(pools, advertisements, errors, resolve)
+            self._newest = self._read(*objects, resolve)
         self.condition, self.why_waiting = make_validity_condition(configstate.CONDITION, self._problems), ""
         if self._newest is not self.in_use:
             if self.in_use is not None and (why := find_service_outside_pools(self._newest, announced)):
@@ -85,22 +86,18 @@ class ActiveConfig:
         self,
         pools: Sequence[PoolObject],
         advertisements: Sequence[L2AdvertisementObject],
-        errors: Mapping[str, str],
+        undecoded: Sequence[Mistake],
         resolve: ResolvePools,
     ) -> Configuration:
         """Return the configuration from the valid objects, and store the errors of all others."""
         valid_pools, pool_problems = self._pools.read(pools)
         valid_ads, ad_problems = self._ads.read(advertisements)
         configuration = Configuration.of(resolve(valid_pools), valid_ads)
-        self._faulty_pools = frozenset(
-            (
-                # An error text begins with its object's name, and a key of `errors` ends with it.
-                *(object_name_in_error(text) for text in pool_problems),
-                *(key.rpartition("/")[2] for key in errors if key.startswith(IP_ADDRESS_POOLS.kind)),
-            )
+        self.mistakes = (
+            *undecoded,
+            *(Mistake(str(each), IP_ADDRESS_POOLS.kind, each.name) for each in pool_problems),
+            *(Mistake(str(each), L2_ADVERTISEMENTS.kind, each.name) for each in ad_problems),
         )
-        undecoded = (f"{key}: {text}" for key, text in sorted(errors.items()))
-        self._problems = "; ".join((*undecoded, *pool_problems, *ad_problems))
         # There are L2Advertisements, but no valid one selects a pool.
         lacks_ads = bool(advertisements) and not any(configuration.ads_by_pool.values())
         self.why_unusable = self._problems if lacks_ads or not configuration.pools.pools else ""
@@ -111,12 +108,13 @@ class ActiveConfig:
 
         Speakers that did not restart since then still announce it, with the previous version of the pool.
         """
-        if self.in_use is None or not self._faulty_pools:
+        faulty_pools = {each.name for each in self.mistakes if each.kind == IP_ADDRESS_POOLS.kind}
+        if self.in_use is None or not faulty_pools:
             return ""
         for service in services:
             # The controller notes in this annotation from which pool the addresses come.
             pool = service.annotations.get(ALLOCATED_FROM, "")
-            ips = parse_status_addresses(service) if pool in self._faulty_pools else ()
+            ips = parse_status_addresses(service) if pool in faulty_pools else ()
             if ips and self.in_use.pools.pool_that_may_allocate_all(ips) is None:
                 return (
                     f"service {service.key} has {', '.join(map(str, ips))} from pool {pool}: {self._problems}"

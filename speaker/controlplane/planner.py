@@ -111,7 +111,7 @@ class Planner:
         self.config.update(
             watches.pools.objects.values(),
             watches.advertisements.objects.values(),
-            watches.configuration_errors(),
+            watches.find_undecoded(),
             self._find_announced(),
             resolve_pools,
         )

@@ -9,8 +9,9 @@ from itertools import pairwise
 
 import pytest
 
-from allocator.config.validation import INVALID_GATEWAYS, LIKELY_MISTAKE, UNKNOWN_REFERENCE
-from crier.kube.model.states import CONFIGURATION_ERROR
+from allocator.config.validation import UNKNOWN_REFERENCE
+from crier.kube.model.annotations import INVALID_GATEWAYS
+from crier.kube.model.errors import CONFIGURATION_ERROR, LIKELY_MISTAKE
 from tests.docs.blocks import CHECKOUT
 
 TYPES = ("Normal", "Warning")

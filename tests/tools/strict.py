@@ -17,12 +17,12 @@ T = TypeVar("T")
 class ConfigError(ValueError):
     """Objects have invalid values."""
 
-    def __init__(self, problems: Sequence[str]) -> None:
-        super().__init__("; ".join(problems))
-        self.problems = tuple(problems)
+    def __init__(self, problems: Sequence[object]) -> None:
+        self.problems = tuple(map(str, problems))
+        super().__init__("; ".join(self.problems))
 
 
-def strict(result: tuple[T, Sequence[str]]) -> T:
+def strict(result: tuple[T, Sequence[object]]) -> T:
     """Return the first part of the result of a `read_...` function.  Raises ConfigError for the errors."""
     value, problems = result
     if problems:

@@ -33,9 +33,10 @@ from allocator.addresses.reconcile import Allocator
 from allocator.addresses.table import AllocationTable
 from allocator.features.dynamic_pools.conflict_limit import ConflictLimit
 from crier.kube.model.addresses import Address
+from crier.kube.model.annotation_values import MAX_LEASES
 from crier.kube.model.annotations import MAX_LEASES_ANNOTATION, MAX_NAMESPACE_LEASES_ANNOTATION
 from crier.kube.model.dynamic_pools import Conflict, Grant, LanReport, LeaseResult, WantedLease
-from crier.kube.model.pool import MAX_LEASES, ends_in_0_or_255
+from crier.kube.model.pool import ends_in_0_or_255
 from crier.kube.model.service import Service
 from crier.policy.dynamic_pools import find_newest_results
 

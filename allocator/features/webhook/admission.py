@@ -24,7 +24,7 @@ from crier.kube.model.bgpadvertisement import (
 )
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.community import CommunityObject, read_communities
-from crier.kube.model.errors import DecodeError
+from crier.kube.model.errors import DecodeError, Problem
 from crier.kube.model.node import Node
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.resources import (
@@ -60,7 +60,7 @@ class Rule:
     """Validates the objects of one kind."""
 
     resource: Resource
-    find_problems: Callable[[Sequence[Any], ExistingObjects], Sequence[str]]
+    find_problems: Callable[[Sequence[Any], ExistingObjects], Sequence[Problem]]
     """Checks all objects of this kind, together with existing objects of other kinds."""
     needs: tuple[Resource, ...]
     """The kinds whose existing objects `find_problems` needs."""
@@ -84,7 +84,7 @@ def review(
     others = [other for other in existing[rule.resource] if other.name != candidate.name]
     before = rule.find_problems(existing[rule.resource], existing)
     after = rule.find_problems([*others, candidate], existing)
-    new = [problem for problem in after if problem not in before]
+    new = [str(problem) for problem in after if problem not in before]
     return AdmissionResponse(allowed=not new, message="; ".join(new), warnings=_warnings(rule, request))
 
 
@@ -117,7 +117,7 @@ def _warnings(rule: Rule, request: AdmissionRequest) -> tuple[str, ...]:
     return (DISABLE_MP,) if spec is not None and spec.disable_mp is True else ()
 
 
-def _find_advertisement_problems(objects: Sequence[Any], existing: ExistingObjects) -> Sequence[str]:
+def _find_advertisement_problems(objects: Sequence[Any], existing: ExistingObjects) -> Sequence[Problem]:
     nodes = {node.name: node.labels for node in existing[NODES]}
     # A community alias may be defined later, so an unknown one is no fault.
     # The faults of pools are reported when a user changes these pools.
@@ -132,7 +132,7 @@ def _path(kind: str, version: str = "v1beta1") -> str:
     return f"/validate-metallb-io-{version}-{kind}"
 
 
-# Each `read_*` function returns the valid objects and, second, the error texts.
+# Each `read_*` function returns the valid objects and, second, the errors.
 RULES: Final[Mapping[str, Rule]] = {
     _path("ipaddresspool"): Rule(
         IP_ADDRESS_POOLS, lambda objects, _: read_pools(objects)[1], (IP_ADDRESS_POOLS,)

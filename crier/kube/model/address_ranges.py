@@ -15,7 +15,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_net
 from typing import Final
 
 from crier.kube.model.addresses import Address, Network, parse_address
-from crier.kube.model.errors import MAX_SHOWN, quote
+from crier.kube.model.errors import MAX_SHOWN, Problem, quote
 
 FORMS: Final = "must be ADDRESS/BITS or FIRST-LAST"
 PREFIX_LENGTH: Final = 64
@@ -131,7 +131,7 @@ class ClaimedAddresses:
         self._ranges: dict[int, list[tuple[int, Network, str]]] = {4: [], 6: []}
         """For each start: the last address, and the network and the pool that have claimed the range."""
 
-    def add(self, network: Network, pool: str, problems: list[str]) -> Iterable[Network]:
+    def add(self, network: Network, pool: str, problems: list[Problem]) -> Iterable[Network]:
         """Claim a network for a pool. Return its parts that no other network has.
 
         If there is another network, append an error to `problems`.
@@ -147,10 +147,8 @@ class ClaimedAddresses:
             ranges.insert(at, (last, network, pool))
             return (network,)
         _, claimed_network, owner = ranges[at]
-        problems.append(
-            f'{pool}: spec.addresses: CIDR "{network}" in pool "{pool}" overlaps with already defined CIDR '
-            f'"{claimed_network}" in pool "{owner}"'
-        )
+        overlap = f'overlaps with already defined CIDR "{claimed_network}" in pool "{owner}"'
+        problems.append(Problem(pool, f'spec.addresses: CIDR "{network}" in pool "{pool}" {overlap}', owner))
         # Collect the gaps between the claimed ranges within this network, and claim only those.
         free: list[tuple[int, int]] = []
         while at < len(ranges) and starts[at] <= last:

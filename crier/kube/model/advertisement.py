@@ -27,7 +27,7 @@ from crier.kube.model.selector import (
     parse_selector,
     parse_selectors,
 )
-from crier.kube.model.wire import SpecObject
+from crier.kube.model.wire import ConfigMetaWire, ObjectDecoder, Skipped, SpecObject
 
 _INTERFACE: Final = re.compile(r"[^\s/^$|()\[\]{}\\+]+")
 """Characters of an interface name or pattern.  It has none of those that only regular expressions need."""
@@ -54,10 +54,11 @@ class _SpecWire(AdvertisementSpecWire, frozen=True, rename="camel"):
     interfaces: tuple[str, ...] | None = None
 
 
-class L2AdvertisementObject(SpecObject[_SpecWire], spec=_SpecWire):
+class L2AdvertisementObject(SpecObject[_SpecWire]):
     """An L2Advertisement as the API returns it. Its values can be invalid."""
 
     __slots__ = ()
+    kind, _decoder = "L2Advertisement", ObjectDecoder(ConfigMetaWire, _SpecWire, Skipped)
 
 
 class Preference(msgspec.Struct, frozen=True):
@@ -108,24 +109,19 @@ class L2Advertisement(Advertisement):
         return not self.interfaces or any(fnmatchcase(name, pattern) for pattern in self.interfaces)
 
 
-def parse_selection(spec: AdvertisementSpecWire, path: str, problems: list[str]) -> dict[str, Any]:
-    """Check the fields that both kinds of advertisement have. Return arguments for `Advertisement`.
-
-    `path` names the object in error texts, which are appended to `problems`.
-    """
+def parse_selection(spec: AdvertisementSpecWire, problems: list[str]) -> dict[str, Any]:
+    """Check the fields that both kinds of advertisement have. Return arguments for `Advertisement`."""
     pools = spec.ip_address_pools or ()
     problems.extend(
-        f"{path}.ipAddressPools: duplicate definition of ipAddressPools {quote(name)}"
+        f"spec.ipAddressPools: duplicate definition of ipAddressPools {quote(name)}"
         for name in list_duplicates(pools)
     )
-    pool_selectors = parse_selectors(
-        spec.ip_address_pool_selectors, f"{path}.ipAddressPoolSelectors", problems
-    )
+    pool_selectors = parse_selectors(spec.ip_address_pool_selectors, "spec.ipAddressPoolSelectors", problems)
     return {
         "pools": pools,
         "pool_selectors": pool_selectors,
-        "node_selectors": parse_selectors(spec.node_selectors, f"{path}.nodeSelectors", problems),
-        "service_selectors": parse_selectors(spec.service_selectors, f"{path}.serviceSelectors", problems),
+        "node_selectors": parse_selectors(spec.node_selectors, "spec.nodeSelectors", problems),
+        "service_selectors": parse_selectors(spec.service_selectors, "spec.serviceSelectors", problems),
     }
 
 
@@ -135,20 +131,20 @@ def read_l2_advertisements(objects: Iterable[L2AdvertisementObject]) -> Parsed[L
 
 
 def _parse(source: L2AdvertisementObject, problems: list[str]) -> L2Advertisement:
-    spec, path = source.spec, f"{source.name}: spec"
+    spec = source.spec
     interfaces = [_clean_name(name) for name in spec.interfaces or ()]
     problems.extend(
-        f"{path}.interfaces[{index}]: {quote(name)} must be the name of an interface, such as eth0, or a "
+        f"spec.interfaces[{index}]: {quote(name)} must be the name of an interface, such as eth0, or a "
         "pattern with * and ?, such as bond*"
         for index, name in enumerate(spec.interfaces or ())
         if not _INTERFACE.fullmatch(interfaces[index])
     )
     return L2Advertisement(
         name=source.name,
-        **parse_selection(spec, path, problems),
+        **parse_selection(spec, problems),
         interfaces=tuple(dict.fromkeys(interfaces)),
         preferred=tuple(
-            _parse_preference(preference, f"{path}.preferredNodeSelectors[{index}]", problems)
+            _parse_preference(preference, f"spec.preferredNodeSelectors[{index}]", problems)
             for index, preference in enumerate(spec.preferred_node_selectors or ())
         ),
     )

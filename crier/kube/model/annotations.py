@@ -1,8 +1,8 @@
 """Declares all annotations that Crier understands, its own and MetalLB's, and recognizes wrong ones.
 
 Users can write 256 KiB of annotations to each Service, and each of Crier's pods has a copy of all Services.
-So `keep_declared` keeps only the declared annotations when a Service is decoded.  `is_ineffective` finds
-those that are meant for a load balancer but have no effect, so that users get a warning.
+So `keep_declared` keeps only the declared annotations when an object is decoded.  `read_value` parses one of
+them.  Users get a warning for what `find_invalid_values` and `is_ineffective` find.
 
 Crier's controller allocates the Services' addresses.  MetalLB's three annotations exist under two prefixes,
 `PREFIX` and `OLD_PREFIX`.  A sharing key is the value of `allow-shared-ip`: Services with the same key may
@@ -14,8 +14,12 @@ from __future__ import annotations
 import hashlib
 import heapq
 import re
-from collections.abc import Mapping
-from typing import Final, NamedTuple, NewType, TypeAlias
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar, cast, get_args
+
+from crier.kube.model import annotation_values as values
+from crier.kube.model import gateways
+from crier.kube.model.errors import CONFIGURATION_ERROR, LIKELY_MISTAKE
 
 PREFIX: Final = "metallb.io/"
 OLD_PREFIX: Final = "metallb.universe.tf/"
@@ -25,83 +29,106 @@ LOAD_BALANCER_IPS: Final = "loadBalancerIPs"
 ALLOW_SHARED_IP: Final = "allow-shared-ip"
 _METALLB_NAMES: Final = (ADDRESS_POOL, LOAD_BALANCER_IPS, ALLOW_SHARED_IP)
 
-Name = NewType("Name", str)
-"""The name of an annotation that decoding keeps.  mypy refuses to look up any other in a Service."""
-Annotations: TypeAlias = Mapping[Name, str]
+INVALID_GATEWAYS: Final = "InvalidGateways"
+Kind: TypeAlias = Literal[
+    "Service", "Namespace", "Node",
+    "IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer", "BFDProfile", "Community",
+]  # fmt: skip
+"""The kinds of objects with which users configure Crier."""
+T = TypeVar("T")
+
+
+class Name(str, Generic[T]):
+    """For mypy, the name of a declared annotation whose value is a `T`.  It refuses to look up any other."""
+
+    __slots__ = ()
+
+
+Annotations: TypeAlias = Mapping[Name[Any], str]
 
 
 class Declaration(NamedTuple):
     """One row of the table of annotations."""
 
-    set_by_users: bool
-    """True if users set it.  Then Crier warns if it is misspelled, a label, or on another kind of object."""
-    choices: tuple[str, ...]
-    """The valid values in lower case.  Any other gets a warning, which suggests the first."""
-    kind: str = "Service"
+    parse: Callable[[str], Any]
+    """Raises ValueError for an invalid value.  With `str`, the code that reads the value must check it."""
+    kind: Kind = "Service"
     """The kind of object on which it has an effect."""
+    set_by_users: bool = True
+    """True if users set it.  Then Crier warns if it is misspelled, a label, or on another kind of object."""
+    if_invalid: str = LIKELY_MISTAKE
+    """The reason of the Event about an invalid value.  `CONFIGURATION_ERROR` refuses a custom resource."""
 
 
 ON_ANY_KIND: Final[dict[str, Declaration]] = {}
 """The whole table, by the annotation's name."""
-DECLARED: Final[dict[Name, Declaration]] = {}
-"""The part of the table that is about Services."""
+BY_KIND: Final[Mapping[Kind, dict[Name[Any], Declaration]]] = {kind: {} for kind in get_args(Kind)}
+DECLARED: Final = BY_KIND["Service"]
 
 
-def _declare(
-    name: str, *, set_by_users: bool = True, choices: tuple[str, ...] = (), kind: str = "Service"
-) -> Name:
-    ON_ANY_KIND[name] = Declaration(set_by_users, choices, kind)
-    if kind == "Service":
-        DECLARED[Name(name)] = ON_ANY_KIND[name]
-    return Name(name)
+def _declare(name: str, parse: Callable[[str], T], **options: Any) -> Name[T]:
+    declared, typed_name = Declaration(parse, **options), cast("Name[T]", name)
+    ON_ANY_KIND[name] = BY_KIND[declared.kind][typed_name] = declared
+    return typed_name
 
 
 # The table: each annotation of a Service, and each that users set on another kind, is declared here, once.
 
 for _name in _METALLB_NAMES:
-    _declare(PREFIX + _name)
-    _declare(OLD_PREFIX + _name)
-ALLOCATED_FROM: Final = _declare("metallb.io/ip-allocated-from-pool", set_by_users=False)
+    _declare(PREFIX + _name, str)
+    _declare(OLD_PREFIX + _name, str)
+ALLOCATED_FROM: Final = _declare("metallb.io/ip-allocated-from-pool", str, set_by_users=False)
 """The controller writes the name of the addresses' pool into this annotation."""
-OLD_ALLOCATED_FROM: Final = _declare("metallb.universe.tf/ip-allocated-from-pool", set_by_users=False)
-FORMER_ADDRESSES: Final = _declare("crier.dev/former-addresses", set_by_users=False)
+OLD_ALLOCATED_FROM: Final = _declare("metallb.universe.tf/ip-allocated-from-pool", str, set_by_users=False)
+FORMER_ADDRESSES: Final = _declare("crier.dev/former-addresses", str, set_by_users=False)
 """The controller writes the addresses that a Service has lost into this annotation."""
-UNTRIED_ANNOTATION: Final = _declare("probe.crier.dev/untried-addresses", set_by_users=False)
+UNTRIED_ANNOTATION: Final = _declare("probe.crier.dev/untried-addresses", str, set_by_users=False)
 """The controller lists new addresses here until ARP probes have shown that no other host has them.  The
 prefix differs, because older controllers would warn of an unknown name that begins with `crier.dev`.
 """
-NODE_ANNOTATION: Final = _declare("crier.dev/node")
+NODE_ANNOTATION: Final = _declare("crier.dev/node", values.parse_node_name)
 """The node that should own the addresses.  The controller writes it, and users may change it."""
-CHOSEN_NODE_ANNOTATION: Final = _declare("placement.crier.dev/chosen-node", set_by_users=False)
+CHOSEN_NODE_ANNOTATION: Final = _declare("placement.crier.dev/chosen-node", str, set_by_users=False)
 """Repeats `NODE_ANNOTATION` if Crier has chosen that node, to tell it from a user's choice."""
-AVOIDED_NODES_ANNOTATION: Final = _declare("placement.crier.dev/avoided-nodes", set_by_users=False)
+AVOIDED_NODES_ANNOTATION: Final = _declare("placement.crier.dev/avoided-nodes", str, set_by_users=False)
 """The controller lists the nodes on which the Service has failed after a move.  See `avoided_nodes.py`."""
-BALANCE_ANNOTATION: Final = _declare("crier.dev/balance", choices=("false", "true"))
+BALANCE_ANNOTATION: Final = _declare("crier.dev/balance", values.switch("false"))
 """With "false", the address's node serves all new connections, although `--balance` would spread them."""
-SHARE_LOCAL_ANNOTATION: Final = _declare("crier.dev/share-local", choices=("true", "false"))
+SHARE_LOCAL_ANNOTATION: Final = _declare("crier.dev/share-local", values.switch("true"))
 """With "true" on each of them, Services share an address whatever their policies and selectors."""
-EGRESS_ANNOTATION: Final = _declare("crier.dev/egress")
+EGRESS_ANNOTATION: Final = _declare("crier.dev/egress", str)
 """With "true", the Service's pods connect out from its addresses (SNAT).  `egress.py` checks it, and the two
 annotations below.
 """
-EGRESS_TO_ANNOTATION: Final = _declare("crier.dev/egress-to")
+EGRESS_TO_ANNOTATION: Final = _declare("crier.dev/egress-to", str)
 """Limits the SNAT to some destinations."""
-EGRESS_EXCEPT_ANNOTATION: Final = _declare("crier.dev/egress-except")
+EGRESS_EXCEPT_ANNOTATION: Final = _declare("crier.dev/egress-except", str)
 """Names destinations for which the pods keep their normal source."""
-GATEWAYS_ANNOTATION: Final = _declare("crier.dev/gateways", kind="IPAddressPool")
-"""The routers to which the replies from the pool's addresses go.  `gateways.py` checks its value."""
-SHARE_ACROSS_NAMESPACES: Final = _declare("crier.dev/share-across-namespaces", kind="IPAddressPool")
-"""With "false", Services of different namespaces may not share an address.  `pool.py` checks its value."""
-MAX_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases", kind="IPAddressPool")
-"""Limits the DHCP leases of a pool with the entry `0.0.0.0/32`.  `pool.py` checks its value."""
-MAX_NAMESPACE_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases-per-namespace", kind="IPAddressPool")
+GATEWAYS_ANNOTATION: Final = _declare(
+    gateways.GATEWAYS_ANNOTATION, gateways.parse_gateways, kind="IPAddressPool", if_invalid=INVALID_GATEWAYS
+)
+"""The routers to which the replies from the pool's addresses go."""
+_POOL_RULE: Final = {"kind": "IPAddressPool", "if_invalid": CONFIGURATION_ERROR}
+SHARE_ACROSS_NAMESPACES: Final = _declare(
+    "crier.dev/share-across-namespaces", values.parse_sharing, **_POOL_RULE
+)
+"""With "false", Services of different namespaces may not share an address."""
+MAX_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases", values.parse_lease_limit, **_POOL_RULE)
+"""Limits the DHCP leases of a pool with the entry `0.0.0.0/32`."""
+MAX_NAMESPACE_LEASES_ANNOTATION: Final = _declare(
+    "crier.dev/max-leases-per-namespace", values.parse_lease_limit, **_POOL_RULE
+)
 """Limits those of the leases that the Services of one namespace have."""
-ALERT_UNANNOUNCED: Final = _declare("crier.dev/alert-unannounced", kind="IPAddressPool")
+ALERT_UNANNOUNCED: Final = _declare(
+    "crier.dev/alert-unannounced", values.switch("false"), kind="IPAddressPool"
+)
 """With "false", the pool's addresses cause no `CrierServiceNotAnnounced`: another program announces them."""
-GOSSIP_FAILOVER_ANNOTATION: Final = _declare("crier.dev/gossip-failover", kind="BGPPeer")
+GOSSIP_FAILOVER_ANNOTATION: Final = _declare(
+    "crier.dev/gossip-failover", values.switch("true"), kind="BGPPeer"
+)
 """With "true", the living nodes lower their BGP MED when a node dies, so that routers avoid its routes."""
-DRAIN_ANNOTATION: Final = _declare("crier.dev/drain", kind="Node")
-"""The Service addresses that the node hands over, separated by commas; "*" for all.  `node.py` checks it."""
+DRAIN_ANNOTATION: Final = _declare("crier.dev/drain", values.parse_whole_drain, kind="Node")
+"""The addresses that the node hands over; "*" for all.  Its valid entries apply even beside invalid ones."""
 
 # The end of the table.
 
@@ -174,20 +201,21 @@ MAX_TEXT: Final = 512
 """Longest text that is kept whole, in characters. A valid value has at most 253, except a sharing key."""
 
 
-def keep_declared(annotations: Mapping[str, str] | None) -> dict[Name, str]:
-    """Return the annotations that Crier reads."""
+def keep_declared(annotations: Mapping[str, str] | None, kind: Kind = "Service") -> dict[Name[Any], str]:
+    """Return the annotations that Crier reads on this kind of object."""
     if not annotations:
         return {}
-    return {name: shorten_with_hash(annotations[name]) for name in DECLARED if name in annotations}
+    shorten = shorten_with_hash if kind in ("Service", "Namespace") else str  # any tenant may write these
+    return {name: shorten(annotations[name]) for name in BY_KIND[kind] if name in annotations}
 
 
-def keep_declared_and_ineffective(annotations: Mapping[str, str] | None) -> dict[Name, str]:
+def keep_declared_and_ineffective(annotations: Mapping[str, str] | None) -> dict[Name[Any], str]:
     """Do the same as `keep_declared`, but also return a few annotations without effect; see `is_ineffective`.
 
     Only the names of these are kept; their values become "".
     """
     ineffective = heapq.nsmallest(MAX_INEFFECTIVE, filter(is_ineffective, annotations or ()))
-    return keep_declared(annotations) | dict.fromkeys(map(Name, ineffective), "")
+    return keep_declared(annotations) | dict.fromkeys(cast("list[Name[Any]]", ineffective), "")
 
 
 def is_ineffective(name: str) -> bool:
@@ -230,10 +258,39 @@ def read_with_either_prefix(annotations: Annotations, name: str) -> str:
     return annotations.get(Name(OLD_PREFIX + name), "") if current is None else current
 
 
-def read_choice(annotations: Annotations, name: Name) -> str:
-    """Return which of its declared choices an annotation has; "" if it is not set, or invalid."""
-    value = annotations.get(name, "").strip().lower()
-    return value if value in DECLARED[name].choices else ""
+def read_value(annotations: Annotations, name: Name[T], default: T) -> T:
+    """Return the parsed value of an annotation; `default` if it is not set, empty or invalid."""
+    try:
+        return cast("T", ON_ANY_KIND[name].parse(text)) if (text := annotations.get(name)) else default
+    except ValueError:
+        return default
+
+
+class InvalidValue(NamedTuple):
+    """An annotation whose value Crier cannot use."""
+
+    name: str
+    why: str
+    reason: str
+    """The reason of the Event about it."""
+
+    def __str__(self) -> str:
+        effect = "this value has no effect: " if self.reason == LIKELY_MISTAKE else ""
+        return f"metadata.annotations[{self.name}]: {effect}{self.why}"
+
+
+def find_invalid_values(annotations: Annotations, kind: Kind) -> Iterator[InvalidValue]:
+    """Yield the annotations of an object whose parsers refuse their values.  An empty one is no error."""
+    for name, declared in BY_KIND[kind].items():
+        if name not in annotations or declared.parse is str:
+            continue
+        try:
+            if annotations[name]:
+                declared.parse(annotations[name])
+            else:
+                yield InvalidValue(name, "it is empty", LIKELY_MISTAKE)
+        except ValueError as problem:
+            yield InvalidValue(name, str(problem), declared.if_invalid)
 
 
 def list_with_old_prefix(annotations: Annotations) -> tuple[str, ...]:

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from crier.kube.model.errors import quote
-from crier.kube.model.wire import SpecObject
+from crier.kube.model.errors import Problem, parse_object
+from crier.kube.model.wire import ConfigMetaWire, ObjectDecoder, Skipped, SpecObject
 
 
 class _SpecWire(msgspec.Struct, frozen=True, rename="camel"):
@@ -24,10 +24,11 @@ class _SpecWire(msgspec.Struct, frozen=True, rename="camel"):
     minimum_ttl: int | None = None
 
 
-class BfdProfileObject(SpecObject[_SpecWire], spec=_SpecWire):
+class BfdProfileObject(SpecObject[_SpecWire]):
     """A BFDProfile as the API returns it. Its values can be invalid."""
 
     __slots__ = ()
+    kind, _decoder = "BFDProfile", ObjectDecoder(ConfigMetaWire, _SpecWire, Skipped)
 
 
 class BfdProfile(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,17 +52,16 @@ class BfdProfile(msgspec.Struct, frozen=True, kw_only=True):
 
 def read_bfd_profiles(
     objects: Iterable[BfdProfileObject],
-) -> tuple[Mapping[str, BfdProfile], tuple[str, ...]]:
+) -> tuple[Mapping[str, BfdProfile], tuple[Problem, ...]]:
     """Return the BFDProfiles by name, and all errors. The default replaces an invalid value."""
     profiles: dict[str, BfdProfile] = {}
-    problems: list[str] = []
+    problems: list[Problem] = []
     for source in sorted(objects, key=lambda source: source.name):
         if source.name in profiles:
-            problems.append(
-                f"{source.name}: metadata.name: duplicate definition of bfd profile {quote(source.name)}"
-            )
-            continue
-        profiles[source.name] = _parse(source, problems)
+            text = f"metadata.name: duplicate definition of bfd profile {source.name!r}"
+            problems.append(Problem(source.name, text))
+        else:
+            profiles[source.name] = parse_object(source, _parse, problems)
     return profiles, tuple(problems)
 
 
@@ -72,7 +72,7 @@ def _parse(source: BfdProfileObject, problems: list[str]) -> BfdProfile:
         if value is None:
             return default
         if not low <= value <= high:
-            problems.append(f"{source.name}: spec.{field}: {value} is not in {low}..{high}")
+            problems.append(f"spec.{field}: {value} is not in {low}..{high}")
             return default
         return value
 

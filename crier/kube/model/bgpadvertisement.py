@@ -17,10 +17,10 @@ import msgspec
 
 from crier.kube.model.advertisement import Advertisement, AdvertisementSpecWire, parse_selection
 from crier.kube.model.community import CommunityValue, parse_community_value
-from crier.kube.model.errors import Parsed, oldest_spec_first, parse_each_object, quote
+from crier.kube.model.errors import Parsed, Problem, oldest_spec_first, parse_each_object, quote
 from crier.kube.model.pool import Pool
 from crier.kube.model.selector import list_duplicates
-from crier.kube.model.wire import SpecObject
+from crier.kube.model.wire import ConfigMetaWire, ObjectDecoder, Skipped, SpecObject
 
 MAX_PREPEND: Final = 10
 MAX_COMMUNITIES: Final = 63
@@ -36,10 +36,11 @@ class _SpecWire(AdvertisementSpecWire, frozen=True, rename="camel"):
     peers: tuple[str, ...] | None = None
 
 
-class BgpAdvertisementObject(SpecObject[_SpecWire], spec=_SpecWire):
+class BgpAdvertisementObject(SpecObject[_SpecWire]):
     """A BGPAdvertisement as the API returns it. Its values can be invalid."""
 
     __slots__ = ()
+    kind, _decoder = "BGPAdvertisement", ObjectDecoder(ConfigMetaWire, _SpecWire, Skipped)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,14 +96,14 @@ def read_bgp_advertisements(
 
 def attach_bgp_advertisements(
     ads: Iterable[BgpAdvertisement], pools: Iterable[Pool], nodes: Mapping[str, Mapping[str, str]]
-) -> tuple[Mapping[str, tuple[BgpAdvertisement, ...]], tuple[str, ...]]:
+) -> tuple[Mapping[str, tuple[BgpAdvertisement, ...]], tuple[Problem, ...]]:
     """Return the advertisements for each pool, by the pool's name, and the errors of those that do not fit.
 
     `nodes` has the labels of each node.  Of two contradicting advertisements, the one that has been unchanged
     for longer wins.  If an aggregation length does not fit a pool, the pool's addresses are announced as host
     routes.
     """
-    problems: list[str] = []
+    problems: list[Problem] = []
     attached: dict[str, tuple[BgpAdvertisement, ...]] = {}
     by_pool: dict[str | None, list[BgpAdvertisement]] = {}  # None: it can select any pool
     for ad in ads:
@@ -123,31 +124,31 @@ def attach_bgp_advertisements(
 def _parse(
     source: BgpAdvertisementObject, aliases: Mapping[str, CommunityValue], problems: list[str]
 ) -> BgpAdvertisement:
-    spec, path = source.spec, f"{source.name}: spec"
-    selection = parse_selection(spec, path, problems)
+    spec = source.spec
+    selection = parse_selection(spec, problems)
     for name, title, values in (
         ("peers", "peers", spec.peers),
         ("communities", "community", spec.communities),
     ):
         problems.extend(
-            f"{path}.{name}: duplicate definition of {title} {quote(value)}"
+            f"spec.{name}: duplicate definition of {title} {quote(value)}"
             for value in list_duplicates(values or ())
         )
-    v4 = _length("aggregationLength", spec.aggregation_length, 1, 32, path, problems)
+    v4 = _length("aggregationLength", spec.aggregation_length, 1, 32, problems)
     # As in MetalLB, 0 is valid. It fits no pool with IPv6 addresses, except ::/0.
-    v6 = _length("aggregationLengthV6", spec.aggregation_length_v6, 0, 128, path, problems)
+    v6 = _length("aggregationLengthV6", spec.aggregation_length_v6, 0, 128, problems)
     if spec.service_selectors and (v4, v6) != (32, 128):
         problems.append(
-            f"{path}: serviceSelectors and aggregationLength are mutually exclusive, can only be used "
+            "spec: serviceSelectors and aggregationLength are mutually exclusive, can only be used "
             "together with default aggregationLength (32) and aggregationLengthV6 (128)"
         )
     local_pref = spec.local_pref or 0
     if not 0 <= local_pref <= 0xFFFFFFFF:
-        problems.append(f"{path}.localPref: {local_pref} is not in 0..4294967295")
+        problems.append(f"spec.localPref: {local_pref} is not in 0..4294967295")
     prepend = spec.as_path_prepend or 0
     if not 0 <= prepend <= MAX_PREPEND:
-        problems.append(f"{path}.asPathPrepend: {prepend} is not in 0..{MAX_PREPEND}")
-    communities, unknown = _communities(spec.communities or (), aliases, f"{path}.communities", problems)
+        problems.append(f"spec.asPathPrepend: {prepend} is not in 0..{MAX_PREPEND}")
+    communities, unknown = _communities(spec.communities or (), aliases, problems)
     return BgpAdvertisement(
         name=source.name,
         length_v4=v4,
@@ -162,18 +163,18 @@ def _parse(
     )
 
 
-def _length(name: str, length: int | None, low: int, bits: int, path: str, problems: list[str]) -> int:
+def _length(name: str, length: int | None, low: int, bits: int, problems: list[str]) -> int:
     """Return an aggregation length in `low`..`bits`; `bits`, a host route, if it is missing or invalid."""
     if length is None:
         return bits
     if not low <= length <= bits:
-        problems.append(f"{path}.{name}: invalid aggregation length {length}: it is not in {low}..{bits}")
+        problems.append(f"spec.{name}: invalid aggregation length {length}: it is not in {low}..{bits}")
         return bits
     return length
 
 
 def _communities(
-    texts: Sequence[str], aliases: Mapping[str, CommunityValue], path: str, problems: list[str]
+    texts: Sequence[str], aliases: Mapping[str, CommunityValue], problems: list[str]
 ) -> tuple[frozenset[CommunityValue], tuple[str, ...]]:
     """Return the values of communities, and the aliases that are not defined."""
     values: set[CommunityValue] = set()
@@ -187,13 +188,13 @@ def _communities(
             try:
                 values.add(parse_community_value(text))
             except ValueError as problem:
-                problems.append(f"{path}[{index}]: {problem}")
+                problems.append(f"spec.communities[{index}]: {problem}")
     if len(values) > MAX_COMMUNITIES:
-        problems.append(f"{path}: more than {MAX_COMMUNITIES} communities")
+        problems.append(f"spec.communities: more than {MAX_COMMUNITIES} communities")
     return frozenset(values), tuple(unknown)
 
 
-def _fit_lengths(ad: BgpAdvertisement, pool: Pool, problems: list[str]) -> BgpAdvertisement:
+def _fit_lengths(ad: BgpAdvertisement, pool: Pool, problems: list[Problem]) -> BgpAdvertisement:
     """Refuse an aggregation length whose prefixes are larger than the pool's own networks.
 
     Such a prefix would attract traffic for addresses outside the pool. Returns the advertisement with lengths
@@ -206,11 +207,12 @@ def _fit_lengths(ad: BgpAdvertisement, pool: Pool, problems: list[str]) -> BgpAd
         version = networks[0].version
         if ad.length(version) < shortest:
             name = "aggregationLength" if version == 4 else "aggregationLengthV6"
-            problems.append(
-                f"{ad.name}: spec.{name}: invalid aggregation length {ad.length(version)}: prefix {shortest} "
-                f"in this pool is more specific than the aggregation length for addresses {networks[0]} "
-                f"of pool {pool.name!r}"
+            text = (
+                f"spec.{name}: invalid aggregation length {ad.length(version)}: prefix {shortest} in this "
+                f"pool is more specific than the aggregation length for addresses {networks[0]} of "
+                f"pool {pool.name!r}"
             )
+            problems.append(Problem(ad.name, text))
             fitting = replace(fitting, length_v4=32) if version == 4 else replace(fitting, length_v6=128)
     return fitting
 
@@ -220,7 +222,7 @@ def _contradicts(
     others: Iterable[BgpAdvertisement],
     pool: Pool,
     nodes: Mapping[str, Mapping[str, str]],
-    problems: list[str],
+    problems: list[Problem],
 ) -> bool:
     """Return True if another advertisement gives the same prefix of the pool other attributes.
 
@@ -238,9 +240,8 @@ def _contradicts(
             name, title, mine, theirs = "localPref", "local preference", ad.local_pref, older.local_pref
         else:
             name, title, mine, theirs = "asPathPrepend", "as path prepend", ad.prepend, older.prepend
-        problems.append(
-            f"{ad.name}: spec.{name}: invalid {title} {mine}: {older.name} has {theirs} for pool "
-            f"{pool.name!r}, with the same aggregation length, peers and nodes"
-        )
+        rival = f"{older.name} has {theirs} for pool {pool.name!r}"
+        text = f"invalid {title} {mine}: {rival}, with the same aggregation length, peers and nodes"
+        problems.append(Problem(ad.name, f"spec.{name}: {text}"))
         return True
     return False

@@ -18,12 +18,12 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from crier.kube.model.addresses import Address, parse_address
-from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
+from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION, read_value
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.errors import Parsed, parse_each_object, quote
 from crier.kube.model.secret import Secret
 from crier.kube.model.selector import Selector, SelectorWire, any_matches, parse_selectors
-from crier.kube.model.wire import SpecObject
+from crier.kube.model.wire import ConfigMetaWire, ObjectDecoder, Skipped, SpecObject
 from crier.ops.settings.duration import parse_duration
 
 PeerAsn: TypeAlias = int | Literal["internal", "external"]
@@ -74,20 +74,16 @@ class _SpecWire(msgspec.Struct, frozen=True, rename="camel"):
         return f"<spec of a BGPPeer at {self.peer_address or self.interface!r}>"  # never the password
 
 
-class BgpPeerObject(SpecObject[_SpecWire], spec=_SpecWire, annotations=(GOSSIP_FAILOVER_ANNOTATION,)):
+class BgpPeerObject(SpecObject[_SpecWire]):
     """A BGPPeer as the API returns it, in version v1beta1 or v1beta2. Its values can be invalid."""
 
     __slots__ = ()
+    kind, _decoder = "BGPPeer", ObjectDecoder(ConfigMetaWire, _SpecWire, Skipped)
 
     @property
-    def gossip_failover(self) -> bool | None:
-        """True if living nodes must lower their MED when one dies; None if the annotation is invalid."""
-        return parse_switch(self.annotations.get(GOSSIP_FAILOVER_ANNOTATION, "false"))
-
-
-def parse_switch(text: str) -> bool | None:
-    """Parse "true" or "false".  Return None for any other text."""
-    return {"true": True, "false": False}.get(text.strip().lower())
+    def gossip_failover(self) -> bool:
+        """True if living nodes must lower their MED when one dies."""
+        return read_value(self.annotations, GOSSIP_FAILOVER_ANNOTATION, default=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -229,9 +225,7 @@ class _Parser:
             keepalive_time=keepalive,
             connect_time=self._connect_time(),
             router_id=self._router_id(),
-            node_selectors=parse_selectors(
-                spec.node_selectors, self._field_path("nodeSelectors"), self._problems
-            ),
+            node_selectors=parse_selectors(spec.node_selectors, "spec.nodeSelectors", self._problems),
             password=password,
             password_secret=spec.password_secret.name if spec.password_secret else "",
             bfd=bfd,
@@ -244,14 +238,8 @@ class _Parser:
             since=self._source.since,
         )
 
-    def _field_path(self, name: str) -> str:
-        return f"{self._source.name}: spec.{name}"
-
-    def _format_problem(self, name: str, why: str) -> str:
-        return f"{self._field_path(name)}: {why}"
-
     def _add_problem(self, name: str, why: str) -> None:
-        self._problems.append(self._format_problem(name, why))
+        self._problems.append(f"spec.{name}: {why}")
 
     def _my_asn(self) -> int:
         my_asn = self._spec.my_asn or 0
@@ -397,11 +385,11 @@ class _Parser:
             why = f'secret ref not found for peer config "{namespace}"/"{peer}"{end}'
             return f"parsing peer {peer} {why}: there is no Secret {quote(reference)}"
         if secret.problem:
-            return self._format_problem("passwordSecret", f"Secret {quote(reference)}: {secret.problem}")
+            return f"{peer}: spec.passwordSecret: Secret {quote(reference)}: {secret.problem}"
         if secret.type != BASIC_AUTH:
             why = f'secret type mismatch on "{namespace}"/"{reference}", type "{BASIC_AUTH}" is expected '
         elif "password" not in secret.data:
             why = f'password not specified in the secret "{namespace}"/"{reference}"'
         else:
-            return self._format_problem("passwordSecret", f"secret {quote(reference)}: {_LONG_PASSWORD}")
+            return f"{peer}: spec.passwordSecret: secret {quote(reference)}: {_LONG_PASSWORD}"
         return f"parsing peer {peer} {why}{end}"

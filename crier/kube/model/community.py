@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Final, TypeAlias
 
 import msgspec
 
-from crier.kube.model.errors import oldest_spec_first, quote
-from crier.kube.model.wire import SpecObject
+from crier.kube.model.errors import Problem, oldest_spec_first, parse_object, quote
+from crier.kube.model.wire import ConfigMetaWire, ObjectDecoder, Skipped, SpecObject
 
 LargeCommunity: TypeAlias = tuple[int, int, int]
 CommunityValue: TypeAlias = int | LargeCommunity
@@ -33,10 +34,11 @@ class _SpecWire(msgspec.Struct, frozen=True):
     communities: tuple[_EntryWire, ...] | None = None
 
 
-class CommunityObject(SpecObject[_SpecWire], spec=_SpecWire):
+class CommunityObject(SpecObject[_SpecWire]):
     """A Community as the API returns it. Its values can be invalid."""
 
     __slots__ = ()
+    kind, _decoder = "Community", ObjectDecoder(ConfigMetaWire, _SpecWire, Skipped)
 
 
 def parse_community_value(text: str) -> CommunityValue:
@@ -66,24 +68,27 @@ def parse_community_value(text: str) -> CommunityValue:
 
 def read_communities(
     objects: Iterable[CommunityObject],
-) -> tuple[Mapping[str, CommunityValue], tuple[str, ...]]:
+) -> tuple[Mapping[str, CommunityValue], tuple[Problem, ...]]:
     """Return the valid communities by alias, and the errors of the others.
 
     If several objects define an alias, the one that has not changed for the longest time wins.
     """
     aliases: dict[str, CommunityValue] = {}
-    problems: list[str] = []
+    problems: list[Problem] = []
     for source in sorted(objects, key=oldest_spec_first):
-        for index, entry in enumerate(source.spec.communities or ()):
-            path = f"{source.name}: spec.communities[{index}]"
-            if not entry.name:
-                problems.append(f"{path}.name: missing community name")
-                continue
-            if entry.name in aliases:
-                problems.append(f"{path}.name: duplicate definition of community {quote(entry.name)}")
-                continue
+        parse_object(source, partial(_add_aliases, aliases), problems)
+    return aliases, tuple(problems)
+
+
+def _add_aliases(aliases: dict[str, CommunityValue], source: CommunityObject, problems: list[str]) -> None:
+    for index, entry in enumerate(source.spec.communities or ()):
+        path = f"spec.communities[{index}]"
+        if not entry.name:
+            problems.append(f"{path}.name: missing community name")
+        elif entry.name in aliases:
+            problems.append(f"{path}.name: duplicate definition of community {quote(entry.name)}")
+        else:
             try:
                 aliases[entry.name] = parse_community_value(entry.value)
             except ValueError as problem:
                 problems.append(f"{path}.value: {problem}")
-    return aliases, tuple(problems)

@@ -93,7 +93,7 @@ def _check_spec(service: Service) -> None:
         raise EgressMistake("spec.selector", reason, "remove some")
 
 
-def _read_networks(service: Service, annotation: Name) -> tuple[Network, ...]:
+def _read_networks(service: Service, annotation: Name[str]) -> tuple[Network, ...]:
     text = service.annotations.get(annotation, "")
     if len(text) > MAX_TEXT or _SHORTENED.search(text):
         reason = f"it has more than {MAX_TEXT} characters"

@@ -1,6 +1,7 @@
 """Helps to validate configuration objects: the decoding error, the format of error texts, and conflict order.
 
-A parser does not stop at the first mistake.  It appends a text `NAME: FIELD: TEXT` to a list of problems.
+A parser does not stop at the first mistake.  It appends a text `FIELD: TEXT` to the list of its object, and
+`parse_object` turns each into a `Problem`, which names the object.
 """
 
 from __future__ import annotations
@@ -11,6 +12,10 @@ from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 MAX_SHOWN: Final = 100
 """Limit for the length of a value in an error text, in characters."""
+CONFIGURATION_ERROR: Final = "ConfigurationError"
+"""Reason of an Event or a condition about an object that Crier refuses."""
+LIKELY_MISTAKE: Final = "LikelyMistake"
+"""Reason of an Event about a setting that leaves its object valid, but is probably a mistake."""
 
 
 class DecodeError(ValueError):
@@ -32,9 +37,17 @@ def quote(value: str) -> str:
     return ascii(shown) + (f" ({', '.join(names[:3])})" if names else "")
 
 
-def object_name_in_error(problem: str) -> str:
-    """Return the name of the object that an error is about.  Each error has the form `NAME: FIELD: TEXT`."""
-    return problem.partition(": ")[0]
+class Problem(NamedTuple):
+    """An error in a configuration object."""
+
+    name: str
+    """The name of the object."""
+    text: str
+    """The path of the field, and what is wrong with it."""
+    overlapped_pool: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.name}: {self.text}"
 
 
 class Named(Protocol):
@@ -46,7 +59,13 @@ class Named(Protocol):
     def since(self) -> str: ...
 
 
-Source = TypeVar("Source", bound=Named)
+class Annotated(Named, Protocol):
+    """A configuration object as the API returns it."""
+
+    def list_annotation_errors(self) -> list[str]: ...
+
+
+Source = TypeVar("Source", bound=Annotated)
 T = TypeVar("T")
 
 
@@ -54,7 +73,7 @@ class Parsed(NamedTuple, Generic[T]):
     """The valid objects of one kind, sorted by name, and the errors in the others."""
 
     valid: tuple[T, ...]
-    errors: tuple[str, ...]
+    errors: tuple[Problem, ...]
 
 
 def oldest_spec_first(source: Named) -> tuple[str, str]:
@@ -64,15 +83,18 @@ def oldest_spec_first(source: Named) -> tuple[str, str]:
     return source.since or "~", source.name
 
 
+def parse_object(source: Source, parse: Callable[[Source, list[str]], T], problems: list[Problem]) -> T:
+    """Parse one object, and add its errors to `problems`.  `parse` appends texts to its second argument."""
+    texts = source.list_annotation_errors()
+    parsed = parse(source, texts)
+    problems += (Problem(source.name, text) for text in texts)
+    return parsed
+
+
 def parse_each_object(objects: Iterable[Source], parse: Callable[[Source, list[str]], T]) -> Parsed[T]:
-    """Parse objects that do not depend on each other.  `parse` appends errors to its second argument."""
-    valid: list[T] = []
-    problems: list[str] = []
-    for source in sorted(objects, key=lambda source: source.name):
-        found: list[str] = []
-        parsed = parse(source, found)
-        if found:
-            problems += found
-        else:
-            valid.append(parsed)
-    return Parsed(tuple(valid), tuple(problems))
+    """Parse objects that do not depend on each other, and leave out those with errors."""
+    problems: list[Problem] = []
+    ordered = sorted(objects, key=lambda source: source.name)
+    parsed = [(source.name, parse_object(source, parse, problems)) for source in ordered]
+    faulty = {problem.name for problem in problems}
+    return Parsed(tuple(each for name, each in parsed if name not in faulty), tuple(problems))

@@ -9,10 +9,9 @@ from __future__ import annotations
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import Final, TypeAlias
 
-from crier.kube.model import annotations as names
 from crier.kube.model.errors import quote
 
-GATEWAYS_ANNOTATION: Final = names.GATEWAYS_ANNOTATION
+GATEWAYS_ANNOTATION: Final = "crier.dev/gateways"
 MAX_GATEWAYS: Final = 16
 MAX_LENGTH: Final = 1024
 

@@ -10,13 +10,13 @@ only the fields that are needed.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import msgspec
 
+from crier.kube.model import annotation_values
 from crier.kube.model import annotations as known_annotations
-from crier.kube.model.addresses import parse_address
 from crier.kube.model.distributions import KUBEADM, Distribution, recognize_distribution
 from crier.kube.model.scheduling import Taint
 from crier.kube.model.wire import NO_LABELS, MetaWire, ObjectDecoder
@@ -25,10 +25,7 @@ EXCLUDE_LABEL: Final = "node.kubernetes.io/exclude-from-external-load-balancers"
 """A node with this label, whatever its value, owns no VIP unless `--ignore-exclude-lb` is set."""
 
 DRAIN_ANNOTATION: Final = known_annotations.DRAIN_ANNOTATION
-ALL_ADDRESSES: Final = "*"
-"""In the drain annotation, stands for all VIPs."""
-MAX_DRAINED: Final = 4096
-"""Limit for the addresses in one annotation."""
+ALL_ADDRESSES: Final = annotation_values.ALL_ADDRESSES
 _CALICO_ADDRESSES: Final = ("projectcalico.org/IPv4Address", "projectcalico.org/IPv6Address")
 """The annotations in which Calico notes a node's addresses, with their prefix lengths."""
 _MAX_ADDRESS_TEXT: Final = 45
@@ -96,6 +93,7 @@ class Node:
     name: str
     uid: str = ""
     labels: Mapping[str, str] = field(default=NO_LABELS)
+    annotations: known_annotations.Annotations = field(default=NO_LABELS)
     network_unavailable: bool = False
     internal_ips: tuple[str, ...] = ()
     external_ips: tuple[str, ...] = ()
@@ -136,6 +134,12 @@ class Node:
     def excluded(self) -> bool:
         return EXCLUDE_LABEL in self.labels
 
+    def without_scheduling(self) -> Node:
+        """Return a copy for the key of a cache that must survive a cordon or a failure of the kubelet."""
+        return replace(
+            self, ready=True, cordoned=False, leaving=False, taints=(), pressures=(), without_speaker=False
+        )
+
     @classmethod
     def decode(cls, data: bytes) -> Node:
         """Decode the JSON of a Node. Raises DecodeError if it is invalid."""
@@ -144,7 +148,7 @@ class Node:
         is_ready = conditions.get("Ready", "True") == "True"
         is_cordoned = _announces_departure(meta, spec, status)
         annotations, info = meta.annotations or {}, status.node_info or _InfoWire()
-        drained, fault = parse_drain(annotations.get(DRAIN_ANNOTATION, ""))
+        drained, fault = annotation_values.parse_drain(annotations.get(DRAIN_ANNOTATION, ""))
         distribution = recognize_distribution(
             f"{info.kubelet_version} {info.os_image}", (*(meta.labels or ()), *annotations)
         )
@@ -153,11 +157,12 @@ class Node:
             name=meta.name,
             uid=meta.uid or "",
             labels=meta.labels or NO_LABELS,
+            annotations=known_annotations.keep_declared(annotations, "Node") or NO_LABELS,
             network_unavailable=conditions.get("NetworkUnavailable") == "True",
             internal_ips=_addresses(status, "InternalIP"),
             external_ips=_addresses(status, "ExternalIP"),
             drained=drained,
-            drain_fault=fault,
+            drain_fault=fault and f"annotation {DRAIN_ANNOTATION}: {fault}",
             ready=is_ready,
             pressures=tuple(kind for kind in PRESSURES if conditions.get(kind) == "True"),
             taints=spec.taints or (),
@@ -188,23 +193,3 @@ def _addresses(status: _StatusWire, kind: str) -> tuple[str, ...]:
 def _read_next_hops(annotations: Mapping[str, str]) -> tuple[str, ...]:
     texts = filter(None, map(annotations.get, _CALICO_ADDRESSES))
     return tuple(text.partition("/")[0][:_MAX_ADDRESS_TEXT] for text in texts)
-
-
-def parse_drain(text: str) -> tuple[frozenset[str], str]:
-    """Return the valid addresses in a drain annotation, and an error text about invalid entries, or ""."""
-    entries = [entry for part in text.split(",", MAX_DRAINED) if (entry := part.strip())]
-    if ALL_ADDRESSES in entries:
-        return frozenset({ALL_ADDRESSES}), ""
-    addresses: set[str] = set()
-    bad: list[str] = []
-    for entry in entries[:MAX_DRAINED]:
-        try:
-            addresses.add(str(parse_address(entry)))
-        except ValueError:
-            bad.append(entry)
-    problems = [f"{bad[0][:64]!r} is not an address"] if bad else []
-    if len(bad) > 1:
-        problems.append(f"nor are {len(bad) - 1} more")
-    if len(entries) > MAX_DRAINED:
-        problems.append(f"more than {MAX_DRAINED} addresses")
-    return frozenset(addresses), f"annotation {DRAIN_ANNOTATION}: {', '.join(problems)}" if problems else ""

@@ -32,21 +32,20 @@ from crier.kube.model.address_ranges import (
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.annotations import (
     ALERT_UNANNOUNCED,
+    GATEWAYS_ANNOTATION,
     MAX_LEASES_ANNOTATION,
     MAX_NAMESPACE_LEASES_ANNOTATION,
     SHARE_ACROSS_NAMESPACES,
+    read_value,
 )
-from crier.kube.model.errors import Parsed, oldest_spec_first, quote
-from crier.kube.model.gateways import GATEWAYS_ANNOTATION
+from crier.kube.model.errors import Parsed, Problem, oldest_spec_first, parse_object, quote
 from crier.kube.model.selector import Selector, SelectorWire, any_matches, list_duplicates, parse_selectors
-from crier.kube.model.wire import NO_LABELS, ConfigMetaWire, Namespaced, ObjectDecoder
+from crier.kube.model.wire import NO_LABELS, ConfigMetaWire, ObjectDecoder, SpecObject
 
 MAX_NETWORKS: Final = 65536
 """Limit for the networks of one pool. A range of addresses can consist of many networks."""
-MAX_LEASES: Final = 250
-"""Limit for the DHCP leases of all pools together.  One annotation lists them."""
 DEFAULT_MAX_LEASES, DEFAULT_MAX_NAMESPACE_LEASES = 32, 10
-"""The limits of one pool.  The range of a home router has about 100 to 200 addresses."""
+"""The limits for the DHCP leases of one pool.  The range of a home router has about 100 to 200 addresses."""
 
 
 class _AllocationWire(msgspec.Struct, frozen=True, rename="camel"):
@@ -72,35 +71,27 @@ class Counters(msgspec.Struct, frozen=True, gc=False):
     available_ipv6: int = msgspec.field(default=-1, name="availableIPv6")
 
 
-_DECODER: Final = ObjectDecoder(ConfigMetaWire, _SpecWire, Counters)
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PoolObject(Namespaced):
+class PoolObject(SpecObject[_SpecWire]):
     """An IPAddressPool as the API returns it. Its values can be invalid."""
 
-    namespace: str
-    name: str
-    uid: str = ""
-    labels: Mapping[str, str] = field(default=NO_LABELS)
     resource_version: str = ""
-    share_across_namespaces: str = ""
-    """Value of the annotation `SHARE_ACROSS_NAMESPACES`, or "" if it is not set."""
-    alerts_unannounced: bool = True
-    gateways: str = ""
-    """The annotation with the routers for replies to clients.  A mistake in it leaves the pool valid."""
-    since: str = field(default="", compare=False)
-    """Time of the last change of its spec (RFC 3339).  If pools overlap, the older one wins."""
-    spec: _SpecWire
     counters: Counters | None = None
     document: bytes = field(default=b"", compare=False, repr=False)
     """The JSON of the object. The controller needs it to replace the status."""
     has_suffixes: bool = False
     """True if an entry like `::200-::250` needs the LAN's IPv6 prefix."""
-    max_leases: str = ""
-    """The annotation that limits the pool's DHCP leases, or ""."""
-    max_namespace_leases: str = ""
-    """The annotation that limits the DHCP leases of each namespace, or ""."""
+
+    kind, _decoder = "IPAddressPool", ObjectDecoder(ConfigMetaWire, _SpecWire, Counters)
+
+    @property
+    def alerts_unannounced(self) -> bool:
+        return read_value(self.annotations, ALERT_UNANNOUNCED, default=True)
+
+    @property
+    def gateways(self) -> str:
+        """The annotation with the routers for replies to clients.  A mistake in it leaves the pool valid."""
+        return self.annotations.get(GATEWAYS_ANNOTATION, "")
 
     @property
     def uses_dhcp(self) -> bool:
@@ -110,33 +101,21 @@ class PoolObject(Namespaced):
     def is_dynamic(self) -> bool:
         return self.has_suffixes or self.uses_dhcp
 
-    @property
-    def allocation_inputs(self) -> tuple[object, ...]:
-        """The fields that users write and the allocation reads.  A change of the status leaves them equal."""
-        annotations = self.share_across_namespaces, self.max_leases, self.max_namespace_leases
-        return self.name, self.labels, annotations, self.spec
+    def without_status(self) -> PoolObject:
+        """Return a copy for the key of a cache, because the status changes with each allocation."""
+        return replace(self, resource_version="", counters=None, document=b"")
 
     @classmethod
     def decode(cls, data: bytes) -> PoolObject:
         """Decode the JSON of an IPAddressPool. Raises DecodeError if it is invalid."""
-        meta, spec, counters = _DECODER.decode(data)
-        annotations = meta.annotations or {}
-        return cls(
-            namespace=meta.namespace or "",
-            name=meta.name,
-            uid=meta.uid or "",
-            labels=meta.labels or NO_LABELS,
+        meta, spec, counters = cls._decoder.decode(data)
+        return cls._of(
+            meta,
+            spec,
             resource_version=meta.resource_version or "",
-            share_across_namespaces=annotations.get(SHARE_ACROSS_NAMESPACES, ""),
-            alerts_unannounced=annotations.get(ALERT_UNANNOUNCED, "").strip().lower() != "false",
-            gateways=annotations.get(GATEWAYS_ANNOTATION, ""),
-            since=meta.since,
-            spec=spec,
             # All counters are unknown until the controller has written the status.
             counters=None if counters == Counters() else counters,
             document=data,
-            max_leases=annotations.get(MAX_LEASES_ANNOTATION, ""),
-            max_namespace_leases=annotations.get(MAX_NAMESPACE_LEASES_ANNOTATION, ""),
             has_suffixes=any(map(is_suffix_entry, spec.addresses or ())),
         )
 
@@ -304,14 +283,15 @@ def read_pools(objects: Iterable[PoolObject]) -> Parsed[Pool]:
     An invalid entry of `spec.addresses` is left out, and so is a pool without valid entries. If several pools
     have an address, it belongs to the pool that has not changed for the longest time.
     """
-    problems: list[str] = []
+    problems: list[Problem] = []
     pools: dict[str, Pool] = {}
     claimed = ClaimedAddresses()
     for source in sorted(objects, key=oldest_spec_first):
         if source.name in pools:
-            problems.append(f"{source.name}: metadata.name: duplicate definition of pool {source.name!r}")
+            text = f"metadata.name: duplicate definition of pool {source.name!r}"
+            problems.append(Problem(source.name, text))
             continue
-        pool = _parse_pool(source, problems)
+        pool = parse_object(source, _parse_pool, problems)
         networks = _claim(claimed, pool.name, pool.networks, problems)
         pool = replace(pool, networks=networks, suffixes=_claim(claimed, pool.name, pool.suffixes, problems))
         if pool.networks or pool.is_dynamic:
@@ -320,43 +300,37 @@ def read_pools(objects: Iterable[PoolObject]) -> Parsed[Pool]:
 
 
 def _claim(
-    claimed: ClaimedAddresses, pool: str, networks: Iterable[Network], problems: list[str]
+    claimed: ClaimedAddresses, pool: str, networks: Iterable[Network], problems: list[Problem]
 ) -> tuple[Network, ...]:
     """Return the parts of a pool's networks that no older pool has.  Each overlap is an error."""
     return tuple(part for network in networks for part in claimed.add(network, pool, problems))
 
 
-def _parse_addresses(name: str, entries: Sequence[str], problems: list[str]) -> list[tuple[Network, ...]]:
+def _parse_addresses(entries: Sequence[str], problems: list[str]) -> list[tuple[Network, ...]]:
     """Return the networks of each valid entry of `spec.addresses`, except that for DHCP."""
     items: list[tuple[Network, ...]] = []
     total = 0
     if not entries:
-        problems.append(f"{name}: spec.addresses: pool has no prefixes defined: {FORMS}")
+        problems.append(f"spec.addresses: pool has no prefixes defined: {FORMS}")
     for index, text in enumerate(entries):
         if text == DHCP_ENTRY:
             continue
         try:
             networks = parse_networks(text)
         except ValueError as problem:
-            problems.append(f"{name}: spec.addresses[{index}]: {problem}")
+            problems.append(f"spec.addresses[{index}]: {problem}")
             continue
         total += len(networks)
         if total > MAX_NETWORKS:
-            problems.append(f"{name}: spec.addresses: more than {MAX_NETWORKS} networks")
+            problems.append(f"spec.addresses: more than {MAX_NETWORKS} networks")
             break
         items.append(networks)
     return items
 
 
 def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
-    name, spec = source.name, source.spec
-    if not name:
-        problems.append("metadata.name: missing pool name")
-    items = _parse_addresses(name, spec.addresses or (), problems)
-    share_annotation = source.share_across_namespaces.strip().lower()
-    if share_annotation not in ("", "true", "false"):
-        path = f"metadata.annotations[{SHARE_ACROSS_NAMESPACES}]"
-        problems.append(f'{name}: {path}: {quote(source.share_across_namespaces)} must be "true" or "false"')
+    spec, annotations = source.spec, source.annotations
+    items = _parse_addresses(spec.addresses or (), problems)
     explicit_networks: list[Network] = []
     suffixes: list[Network] = []
     for networks in items:
@@ -366,42 +340,31 @@ def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
             explicit_networks += networks
     uses_dhcp = source.uses_dhcp
     if uses_dhcp and any(network.version == 4 for network in explicit_networks):
-        problems.append(f"{name}: spec.addresses: {DHCP_ENTRY} (DHCP) must be the pool's only IPv4 entry")
+        problems.append(f"spec.addresses: {DHCP_ENTRY} (DHCP) must be the pool's only IPv4 entry")
         uses_dhcp = False
     return Pool(
-        name=name,
+        name=source.name,
         networks=tuple(explicit_networks),
         suffixes=tuple(suffixes),
         uses_dhcp=uses_dhcp,
-        max_leases=_parse_limit(name, MAX_LEASES_ANNOTATION, source.max_leases, problems),
-        max_namespace_leases=_parse_limit(
-            name, MAX_NAMESPACE_LEASES_ANNOTATION, source.max_namespace_leases, problems
+        max_leases=read_value(annotations, MAX_LEASES_ANNOTATION, DEFAULT_MAX_LEASES),
+        max_namespace_leases=read_value(
+            annotations, MAX_NAMESPACE_LEASES_ANNOTATION, DEFAULT_MAX_NAMESPACE_LEASES
         ),
         auto_assign=spec.auto_assign is not False,
         avoid_buggy_ips=spec.avoid_buggy_ips is True,
-        allocation=_parse_allocation(name, spec.service_allocation, problems),
-        shares_across_namespaces=share_annotation != "false",
+        allocation=_parse_allocation(spec.service_allocation, problems),
+        shares_across_namespaces=read_value(annotations, SHARE_ACROSS_NAMESPACES, default=True),
         labels=source.labels,
         items=tuple(items),
         since=source.since,
     )
 
 
-def _parse_limit(name: str, annotation: str, text: str, problems: list[str]) -> int:
-    """Return the limit of DHCP leases in an annotation of a pool; the default if it is missing or invalid."""
-    if len(text) <= 3 and text.isdecimal() and int(text) <= MAX_LEASES:
-        return int(text)
-    if text:
-        problems.append(
-            f"{name}: metadata.annotations[{annotation}]: {quote(text)} is not in 0..{MAX_LEASES}"
-        )
-    return DEFAULT_MAX_LEASES if annotation == MAX_LEASES_ANNOTATION else DEFAULT_MAX_NAMESPACE_LEASES
-
-
-def _parse_allocation(name: str, spec: _AllocationWire | None, problems: list[str]) -> Allocation | None:
+def _parse_allocation(spec: _AllocationWire | None, problems: list[str]) -> Allocation | None:
     if spec is None:
         return None
-    path = f"{name}: spec.serviceAllocation"
+    path = "spec.serviceAllocation"
     namespaces = spec.namespaces or ()
     found = [
         f"{path}.namespaces: duplicate definition in namespaces field: {quote(namespace)}"

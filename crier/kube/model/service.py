@@ -24,7 +24,7 @@ import msgspec
 from crier.kube.model import annotations as known_annotations
 from crier.kube.model import move_history, wire
 from crier.kube.model.addresses import Address, parse_valid_addresses
-from crier.kube.model.annotations import read_choice
+from crier.kube.model.annotations import read_value
 from crier.kube.model.avoided_nodes import AvoidedNode, parse_avoided
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.field_managers import is_pinned_by_user, list_managers
@@ -214,12 +214,12 @@ class Service(Namespaced):
     @property
     def refuses_balance(self) -> bool:
         """True if the Service opts out of `--balance`, which spreads its connections over all nodes."""
-        return read_choice(self.annotations, known_annotations.BALANCE_ANNOTATION) == "false"
+        return not read_value(self.annotations, known_annotations.BALANCE_ANNOTATION, default=True)
 
     @property
     def shares_local(self) -> bool:
         """True if `crier.dev/share-local` lets it share its address although policies or selectors differ."""
-        return read_choice(self.annotations, known_annotations.SHARE_LOCAL_ANNOTATION) == "true"
+        return read_value(self.annotations, known_annotations.SHARE_LOCAL_ANNOTATION, default=False)
 
     @property
     def untried_addresses(self) -> tuple[Address, ...]:

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
+from crier.kube.model.errors import CONFIGURATION_ERROR
 from crier.kube.model.move_history import MAX_CAUSE, MAX_WHY, translate_old_text
 from crier.kube.model.names import find_whole_node_name, shorten_to_label_value
 from crier.kube.model.timestamps import format_time
@@ -70,7 +71,6 @@ TAKEOVER_CAUSE_ANNOTATION: Final = "crier.dev/takeover-cause"
 UNPLACED_ANNOTATION: Final = "crier.dev/unplaced"
 
 RECONCILED: Final = "Reconciled"
-CONFIGURATION_ERROR: Final = "ConfigurationError"
 UNKNOWN_ERROR: Final = "UnknownError"
 """Reason of a condition whose configuration is valid, but cannot be used yet.  So the result stays Valid."""
 ERROR: Final = "configuration error: "

@@ -15,7 +15,8 @@ from typing import Any, ClassVar, Final, Generic, Self, TypeVar
 
 import msgspec
 
-from crier.kube.model.errors import DecodeError
+from crier.kube.model.annotations import Annotations, Kind, find_invalid_values, keep_declared
+from crier.kube.model.errors import CONFIGURATION_ERROR, DecodeError
 
 MAX_OBJECT: Final = 8 * 1024 * 1024
 """Limit for the size of one object, in bytes. etcd stores up to 1.5 MiB by default, and the JSON can be
@@ -243,30 +244,34 @@ class SpecObject(Namespaced, Generic[Spec]):
     name: str
     uid: str = ""
     labels: Mapping[str, str] = field(default=NO_LABELS)
-    annotations: Mapping[str, str] = field(default=NO_LABELS)
-    """Only those that the subclass names."""
-    since: str = field(default="", compare=False)
+    annotations: Annotations = field(default=NO_LABELS)
+    since: str = ""
     """The time of the last change of the spec (RFC 3339).  In a conflict, the older object wins."""
     spec: Spec
 
-    _decoder: ClassVar[ObjectDecoder[ConfigMetaWire, Any, Skipped]]
-    _annotation_names: ClassVar[frozenset[str]]
-
-    # A subclass names the struct of its spec as a keyword: `class X(SpecObject[S], spec=S)`.
-    def __init_subclass__(cls, *, spec: type, annotations: tuple[str, ...] = ()) -> None:
-        cls._annotation_names = frozenset(annotations)
-        cls._decoder = ObjectDecoder(ConfigMetaWire, spec, Skipped)
+    kind: ClassVar[Kind]
+    _decoder: ClassVar[ObjectDecoder[ConfigMetaWire, Any, Any]]
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Decode the JSON of an object. Raises DecodeError if it is invalid."""
-        meta, found, _ = cls._decoder.decode(data)
+        meta, spec, _ = cls._decoder.decode(data)
+        return cls._of(meta, spec)
+
+    @classmethod
+    def _of(cls, meta: ConfigMetaWire, spec: Spec, **further_fields: Any) -> Self:
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,
             uid=meta.uid or "",
             labels=meta.labels or NO_LABELS,
-            annotations=select_labels(meta.annotations, cls._annotation_names) or NO_LABELS,
+            annotations=keep_declared(meta.annotations, cls.kind) or NO_LABELS,
             since=meta.since,
-            spec=found,
+            spec=spec,
+            **further_fields,
         )
+
+    def list_annotation_errors(self) -> list[str]:
+        """Return the errors of the annotations whose invalid values make the object invalid."""
+        invalid = find_invalid_values(self.annotations, self.kind)
+        return [str(each) for each in invalid if each.reason == CONFIGURATION_ERROR]

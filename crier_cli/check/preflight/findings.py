@@ -16,9 +16,9 @@ from allocator.config.validation import validate
 from crier.inspect.objects import read_flag_value
 from crier.kube.model.annotations import IGNORE_ADVICE
 from crier.kube.model.distributions import GUIDE, choose_for_cluster
+from crier.kube.model.errors import CONFIGURATION_ERROR
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service
-from crier.kube.model.states import CONFIGURATION_ERROR
 from crier.policy.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, explain_useless_annotations
 from crier_cli.check.preflight.helm_values import find_nearest_key
 from crier_cli.check.preflight.managers import (
@@ -55,8 +55,7 @@ def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[C
         yield ClusterFinding("error", str(name), why, _FIX_FIELD)
     pools, problems = read_pools(snapshot.configuration.pools)
     for problem in problems:
-        pool, _, cause = problem.partition(": ")
-        yield ClusterFinding("error", f"IPAddressPool {pool}", cause, _FIX_FIELD)
+        yield ClusterFinding("error", f"IPAddressPool {problem.name}", problem.text, _FIX_FIELD)
     for mistake in validate(snapshot.configuration, PoolIndex(pools)):
         title, is_refused = f"{mistake.resource.kind} {mistake.name}", mistake.reason == CONFIGURATION_ERROR
         yield ClusterFinding("error" if is_refused else "warning", title, mistake.text, _FIX_FIELD)

@@ -19,7 +19,6 @@ from allocator.events import ServiceEvent
 from allocator.steps import run_at_once
 from crier.kube.model.addresses import Address
 from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION
-from crier.kube.model.errors import object_name_in_error
 from crier.kube.model.pool import read_pools
 from crier.kube.model.service import Service
 from crier.policy.cluster_networks import find_pod_ranges, find_subnet_addresses
@@ -86,9 +85,8 @@ def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:
     objects = snapshot.configuration
     allocator = Allocator(lb_class=lb_class, namespace=snapshot.namespace)
     pools, problems = read_pools(objects.pools)
-    # The second argument names the pools with errors.  `run_at_once` runs all batches of the work without a
-    # pause.
-    run_at_once(allocator.use_pools_in_steps(pools, set(map(object_name_in_error, problems)), now=0.0))
+    faulty_pools = {problem.name for problem in problems}
+    run_at_once(allocator.use_pools_in_steps(pools, faulty_pools, now=0.0))
     allocator.set_namespaces(snapshot.namespace_labels)
     # Each `()` and `None` below takes the place of the Leases in which Crier's pods describe their nodes.
     allocator.set_node_addresses(

@@ -29,7 +29,7 @@ from crier.kube.model.bgpadvertisement import (
 )
 from crier.kube.model.bgppeer import BgpPeer, BgpPeerObject, read_bgp_peers
 from crier.kube.model.community import CommunityObject, read_communities
-from crier.kube.model.errors import object_name_in_error, oldest_spec_first
+from crier.kube.model.errors import Problem, oldest_spec_first
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
 from crier.kube.model.secret import Secret
@@ -89,9 +89,9 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
         """
         faults: list[Fault] = []
 
-        def collect_faults(kind: str, result: tuple[T, Iterable[str]]) -> T:
+        def collect_faults(kind: str, result: tuple[T, Iterable[Problem]]) -> T:
             value, problems = result
-            faults.extend(make_fault(kind, text) for text in problems)
+            faults.extend(Fault(kind, problem.name, str(problem)) for problem in problems)
             return value
 
         pools = tuple(pools)
@@ -255,8 +255,8 @@ class ActiveBgpConfig:
 
         `undecoded`: the errors of objects that could not be decoded.
         """
-        pools, undecoded = tuple(pools), tuple(undecoded)
-        newest = (objects, pools, node.name, node.labels, undecoded)
+        pools, node, undecoded = tuple(pools), node.without_scheduling(), tuple(undecoded)
+        newest = (objects, pools, node, undecoded)
         if self._last_input == newest:
             return
         self._last_input = newest
@@ -282,8 +282,3 @@ class ActiveBgpConfig:
             self._communities.choose(newest.communities, names[COMMUNITY]),
             newest.secrets,
         )
-
-
-def make_fault(kind: str, text: str) -> Fault:
-    """Return the fault for an error text, which begins with the name of the object."""
-    return Fault(kind, object_name_in_error(text), text)

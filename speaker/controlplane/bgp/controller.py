@@ -176,7 +176,8 @@ class BgpController:
         pools = configuration.pools.pools.values()
         before = self._config.active
         self._config.update(self._read_objects(), pools, node, self._read_errors())
-        if self._config.active is not before and self._native is not None:
+        active = self._config.active
+        if self._native is not None and active and (before is None or active.peers != before.peers):
             self._report_unsupported()
         if node.drain_fault != self._drain_fault:
             self._drain_fault = node.drain_fault
@@ -422,6 +423,6 @@ def _find_conflict_faults(routes: Routes) -> tuple[Fault, ...]:
     # The last pair wins, so each conflict keeps its first Service by name.
     examples = dict(sorted(conflicts, reverse=True))
     return tuple(
-        config.make_fault(config.ADVERTISEMENT, f"{why} for Service {key}")
+        Fault(config.ADVERTISEMENT, why.name, f"{why} for Service {key}")
         for why, key in sorted(examples.items())
     )

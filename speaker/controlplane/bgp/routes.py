@@ -137,10 +137,8 @@ class RoutePlanner:
         has_same_pools = (
             view.configuration is self._configuration and view.node_addresses == self._node_addresses
         )
-        has_same_nodes = (
-            _find_routing_properties(node) == _find_routing_properties(old.node)
-            and substitutes == old.substitutes
-        )
+        node = node.without_scheduling()  # a cordon changes only paths
+        has_same_nodes = (node, substitutes) == (old.node, old.substitutes)
         is_unused = _is_empty(bgp) and _is_empty(old.bgp)  # without BGP, the nodes do not matter
         if has_same_pools and (is_unused or (bgp is old.bgp and has_same_nodes)):
             return False
@@ -310,8 +308,3 @@ def _find_addresses_and_pool(
 
 def _is_empty(bgp: BgpConfiguration | None) -> bool:
     return bgp is not None and bgp.is_empty
-
-
-def _find_routing_properties(node: Node) -> object:
-    """Return the properties of a node that decide which routes it has.  A cordon changes only paths."""
-    return node.labels, node.network_unavailable, node.drained

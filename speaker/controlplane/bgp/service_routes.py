@@ -21,7 +21,7 @@ from crier.election.reasons import NotAnnounceable, Obstacle, Reason, find_pool_
 from crier.kube.model.addresses import Address
 from crier.kube.model.bgpadvertisement import BgpAdvertisement
 from crier.kube.model.endpoints import has_usable_endpoint
-from crier.kube.model.errors import oldest_spec_first
+from crier.kube.model.errors import Problem, oldest_spec_first
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
@@ -68,7 +68,7 @@ class RouteDecision:
     `Obstacle`, such as an address outside all pools, rules out layer 2 as well."""
     peers: tuple[str, ...] = ()
     """Sorted names of the peers, including peers without an established session."""
-    advertisement_conflicts: tuple[str, ...] = ()
+    advertisement_conflicts: tuple[Problem, ...] = ()
     """The errors of the BGPAdvertisements that are not used for a route, because older ones contradict."""
     is_local: bool = False
     """True if a `Local` Service has an endpoint here but no route.  Only this node can report why."""
@@ -164,14 +164,14 @@ class RouteBuilder:
 
     def _build_routes(
         self, ips: tuple[Address, ...], ads: list[BgpAdvertisement], *, is_local: bool
-    ) -> tuple[ServiceRoutes, tuple[str, ...]]:
+    ) -> tuple[ServiceRoutes, tuple[Problem, ...]]:
         """Return a Service's routes, and the errors of the advertisements that contradict older ones.
 
         Advertisements with the same prefix for a peer share one route.  `is_local`: the Service has
         externalTrafficPolicy Local.
         """
         is_draining = _is_draining(self.node, ips)
-        conflicts: set[str] = set()
+        conflicts: set[Problem] = set()
         peers_by_routes: dict[tuple[tuple[Prefix, Path], ...], list[str]] = {}
         for peer in self.peers:
             paths: dict[Prefix, Path] = {}
@@ -183,7 +183,7 @@ class RouteBuilder:
                     path = self._path(ad, is_draining=is_draining, internal=peer.is_internal)
                     path, first = merge_paths(paths.get(prefix), path), oldest.setdefault(prefix, ad)
                     if first is not ad and (why := _find_conflict(ad, first, path)):
-                        conflicts.add(why)
+                        conflicts.add(Problem(ad.name, why))
                         continue
                     paths[prefix] = path
                     if is_local:
@@ -262,7 +262,7 @@ def _find_conflict(ad: BgpAdvertisement, older: BgpAdvertisement, merged: Path) 
         why = "communities: too many for one route, together with those of older BGPAdvertisements"
     else:
         return ""
-    return f"{ad.name}: spec.{why}"
+    return f"spec.{why}"
 
 
 def prefix_of(ip: Address, length: int) -> Prefix:

@@ -20,6 +20,7 @@ import trio
 from msgspec import Struct
 
 from crier.election.cluster_state import ChangeSet, ClusterView, Configuration, find_announcing_nodes
+from crier.inspect.speaker_documents import Mistake
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.model.addresses import Address
@@ -342,12 +343,14 @@ class Watches:
         ]
         return self._labels.keep_keys(key for spec in specs for key in label_keys(spec.service_selectors))
 
-    def configuration_errors(self) -> dict[str, str]:
-        """Return the IPAddressPools and L2Advertisements that could not be decoded, and why."""
-        return {
-            **{f"IPAddressPool {key}": text for key, text in self.pools.errors.items()},
-            **{f"L2Advertisement {key}": text for key, text in self.advertisements.errors.items()},
-        }
+    def find_undecoded(self) -> Iterator[Mistake]:
+        """Yield the errors of the IPAddressPools and L2Advertisements that could not be decoded."""
+        for kind, mirror in (
+            (PoolObject.kind, self.pools),
+            (L2AdvertisementObject.kind, self.advertisements),
+        ):
+            for key, text in sorted(mirror.errors.items()):
+                yield Mistake(f"{kind} {key}: {text}", kind, key.rpartition("/")[2])
 
     @property
     def extra_lines(self) -> str:

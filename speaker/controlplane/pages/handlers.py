@@ -90,7 +90,8 @@ class Documents:
 
     def _status(self, view: str = "", connections: dict[str, int] | None = None) -> Response:
         uptime = round(trio.current_time() - self._started_at, 3)
-        mistakes = [Mistake(each.text, each.kind, each.name) for each in self._bgp.faults[:MAX_MISTAKES]]
+        of_bgp = (Mistake(each.text, each.kind, each.name) for each in self._bgp.faults)
+        mistakes = [*self._planner.config.mistakes, *of_bgp][:MAX_MISTAKES]
         # A new configuration waits while its pools lack the address of an announced Service.
         if waiting := self._planner.config.why_waiting:
             mistakes.append(Mistake(waiting))

@@ -83,9 +83,10 @@ class BgpFailover(Feature):
             self._has_plan, self._awaits_gossip_until = True, trio.current_time() + GOSSIP_TIMEOUT
             self._deadline_changed.set()
         self._update()
-        warnings = {(peer.uid, why): peer for peer in objects if (why := self._explain_no_effect(peer))}
-        for uid, why in warnings.keys() - self._warned:
-            self._warn(warnings[uid, why], why)
+        why = self._unsupported
+        warnings = {(peer.uid, why): peer for peer in objects if why and peer.gossip_failover}
+        for key in warnings.keys() - self._warned:
+            self._warn(warnings[key], why)
         self._warned = set(warnings)
 
     def handle_members(self) -> None:
@@ -179,11 +180,6 @@ class BgpFailover(Feature):
             first_bid = MedBid(peers_hash, dataplane.own_med_bid.med or HIGHEST_MED)
             self._publisher.publish_if_due(first_bid, speakers={}, now=now)  # no speaker to wait for
             self._context.send(PublishBid(self._publisher.published))
-
-    def _explain_no_effect(self, peer: BgpPeerObject) -> str:
-        if peer.gossip_failover is None:
-            return 'its value must be "true" or "false"'
-        return self._unsupported if peer.gossip_failover else ""
 
     def _warn(self, peer: BgpPeerObject, why: str) -> None:
         log.warning("bgp_failover_not_supported", peer=peer.name, why=why)

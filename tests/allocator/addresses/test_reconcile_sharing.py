@@ -254,7 +254,7 @@ def test_a_newcomer_gets_no_address_from_a_holder() -> None:
 def test_a_pool_can_forbid_sharing_across_namespaces() -> None:
     def pair(value: str) -> PoolObject:
         # The text of the pool's annotation; "" if it has none.
-        return replace(TWO_ADDRESSES, share_across_namespaces=value)
+        return replace(TWO_ADDRESSES, annotations={"crier.dev/share-across-namespaces": value})
 
     cluster = simulate([pair("")], sharer("a/one", 80)).settle()
     cluster.put(sharer("a/two", 81), sharer("b/three", 82)).settle()

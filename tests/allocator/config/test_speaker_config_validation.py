@@ -13,16 +13,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from allocator.config.validation import LIKELY_MISTAKE, ConfigObjects, validate
+from allocator.config.validation import ConfigObjects, validate
 from crier.kube import resources
 from crier.kube.model.advertisement import L2AdvertisementObject
 from crier.kube.model.bfdprofile import BfdProfileObject
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.community import CommunityObject
+from crier.kube.model.errors import CONFIGURATION_ERROR, LIKELY_MISTAKE
 from crier.kube.model.node import Node
 from crier.kube.model.pool import PoolIndex, read_pools
-from crier.kube.model.states import CONFIGURATION_ERROR
 from crier.kube.resources import Resource
 from tests.allocator.clusters import SYSTEM
 from tests.allocator.simulated_cluster import pool

@@ -148,7 +148,7 @@ def test_no_page_of_ordinary_endpoint_slices_is_fetched_in_vain() -> None:
 async def test_labels_are_read_when_a_selector_needs_them() -> None:
     """To save memory, only labels named in `keep_keys` are kept.  It returns False while it lists again."""
     labels = SelectedLabels()
-    async with open_watched(mirror=labels.mirror(Namespace.decode_selected, keep_changes=True)) as watched:
+    async with open_watched(mirror=labels.mirror(Namespace.decode, keep_changes=True)) as watched:
         await watched.create("a", team="blue", zone="x")
         await watched.until_has("a")
         assert labels.keep_keys([])

@@ -10,9 +10,10 @@ import msgspec
 
 from crier.election.cluster_state import ChangeSet, ClusterView, Configuration, group_by_service
 from crier.kube.model.advertisement import L2AdvertisementObject
+from crier.kube.model.annotation_values import parse_drain
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
-from crier.kube.model.node import EXCLUDE_LABEL, Node, parse_drain
+from crier.kube.model.node import EXCLUDE_LABEL, Node
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
 from tests.tools.strict import strict

@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 from ipaddress import IPv6Network
 
+from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.dynamic_pools import DynamicState
 from crier.kube.model.states import CONFIGURATION_ERROR, RECONCILED, UNKNOWN_ERROR, make_validity_condition
 from crier.policy.dynamic_pools import resolve_pools
@@ -28,7 +29,7 @@ BAD = [pool_object("p", "10.20.30.0/24"), pool_object("q", "10.20.30.128/25")]  
 
 def test_the_first_valid_configuration_is_used() -> None:
     config = ActiveConfig()
-    config.update(GOOD, [ad_object()], {}, [])
+    config.update(GOOD, [ad_object()], [], [])
     assert list(config.in_use.pools.pools) == ["p"]
     assert (config.condition.status, config.condition.reason) == ("True", RECONCILED)
 
@@ -40,16 +41,16 @@ def pools(config: ActiveConfig) -> dict[str, list[str]]:
 
 def test_a_mistake_is_reported_and_everything_else_changes_as_usual() -> None:
     config = ActiveConfig()
-    config.update(GOOD, [ad_object()], {}, [])
+    config.update(GOOD, [ad_object()], [], [])
     before = config.in_use
-    config.update(BAD, [ad_object(), ad_object("second")], {}, [])
+    config.update(BAD, [ad_object(), ad_object("second")], [], [])
     assert pools(config) == {"p": ["10.20.30.0/24"]}
     assert config.in_use is not None
     assert [ad.name for ad in config.in_use.ads_by_pool["p"]] == ["ad", "second"]
     assert (config.condition.status, config.condition.reason) == ("False", CONFIGURATION_ERROR)
     assert config.condition.message.startswith("configuration error: ")
     assert "overlaps with already defined CIDR" in config.condition.message
-    config.update(OTHER, [ad_object()], {}, [])
+    config.update(OTHER, [ad_object()], [], [])
     assert config.in_use is not before
     assert config.condition == VALID
 
@@ -57,7 +58,9 @@ def test_a_mistake_is_reported_and_everything_else_changes_as_usual() -> None:
 def test_the_condition_has_all_problems() -> None:
     config = ActiveConfig()
     ads = [ad_object("x", ipAddressPools=["p", "p"])]
-    config.update(BAD, ads, {"IPAddressPool metallb-system/r": "spec: Expected object"}, [])
+    config.update(
+        BAD, ads, [Mistake("IPAddressPool metallb-system/r: spec: Expected object", "IPAddressPool", "r")], []
+    )
     assert config.condition is not None
     for expected in (
         "overlaps",
@@ -69,24 +72,24 @@ def test_the_condition_has_all_problems() -> None:
 
 def test_equal_objects_again_are_the_same_configuration() -> None:
     config = ActiveConfig()
-    config.update(GOOD, [ad_object()], {}, [])
+    config.update(GOOD, [ad_object()], [], [])
     before = config.in_use
-    config.update([pool_object("p", "10.20.30.0/24")], [ad_object()], {}, [])
+    config.update([pool_object("p", "10.20.30.0/24")], [ad_object()], [], [])
     assert config.in_use is before
 
 
 def test_a_configuration_without_the_address_of_an_announced_service_waits() -> None:
     config = ActiveConfig()
     web = service("web", "10.20.30.1")
-    config.update(GOOD, [ad_object()], {}, [web])
+    config.update(GOOD, [ad_object()], [], [web])
     before = config.in_use
-    config.update(OTHER, [ad_object()], {}, [web])
+    config.update(OTHER, [ad_object()], [], [web])
     assert config.in_use is before
     assert config.condition.status == "False"
     assert config.condition.reason == UNKNOWN_ERROR  # no mistake in the configuration
     assert "'default/web' has not moved yet: 10.20.30.1 is in no pool" in config.condition.message
     # The controller gives the Service an address of the new pool.
-    config.update(OTHER, [ad_object()], {}, [service("web", "10.20.31.1")])
+    config.update(OTHER, [ad_object()], [], [service("web", "10.20.31.1")])
     assert config.in_use is not before
     assert config.condition == VALID
 
@@ -94,16 +97,16 @@ def test_a_configuration_without_the_address_of_an_announced_service_waits() -> 
 def test_a_waiting_configuration_can_be_taken_back() -> None:
     config = ActiveConfig()
     web = service("web", "10.20.30.1")
-    config.update(GOOD, [], {}, [web])
-    config.update(OTHER, [], {}, [web])
-    config.update(GOOD, [], {}, [web])
+    config.update(GOOD, [], [], [web])
+    config.update(OTHER, [], [], [web])
+    config.update(GOOD, [], [], [web])
     assert config.condition == VALID
 
 
 def test_the_first_configuration_does_not_wait() -> None:
     """A new control plane has no earlier configuration that it could keep."""
     config = ActiveConfig()
-    config.update(OTHER, [], {}, [service("web", "10.20.30.1")])
+    config.update(OTHER, [], [], [service("web", "10.20.30.1")])
     assert config.in_use is not None
 
 
@@ -118,8 +121,8 @@ TYPO = pool_object("q", "192.168.1.240-250")  # the last address is incomplete
 
 def test_a_mistake_keeps_the_last_valid_version_of_its_object() -> None:
     config = ActiveConfig()
-    config.update([*GOOD, pool_object("q", "10.20.40.0/24")], [ad_object("a", interfaces=["eth0"])], {}, [])
-    config.update([*OTHER, TYPO], [ad_object("a", interfaces=["^eth"])], {}, [])
+    config.update([*GOOD, pool_object("q", "10.20.40.0/24")], [ad_object("a", interfaces=["eth0"])], [], [])
+    config.update([*OTHER, TYPO], [ad_object("a", interfaces=["^eth"])], [], [])
     assert pools(config) == {"p": ["10.20.31.0/24"], "q": ["10.20.40.0/24"]}
     assert config.in_use.ads_by_pool["p"][0].interfaces == ("eth0",)
     assert config.condition.message == (
@@ -129,27 +132,30 @@ def test_a_mistake_keeps_the_last_valid_version_of_its_object() -> None:
         "a: spec.interfaces[0]: '^eth' must be the name of an interface, such as eth0, or a pattern with * "
         "and ?, such as bond*"
     )
-    config.update(OTHER, [ad_object("a")], {}, [])
+    config.update(OTHER, [ad_object("a")], [], [])
     assert pools(config) == {"p": ["10.20.31.0/24"]}
-    config.update([*OTHER, TYPO], [ad_object("a")], {}, [])
+    config.update([*OTHER, TYPO], [ad_object("a")], [], [])
     assert pools(config) == {"p": ["10.20.31.0/24"]}, "a version of a deleted object does not return"
 
 
 def test_an_edit_that_moves_a_pool_into_another_one_has_no_effect() -> None:
     config = ActiveConfig()
     others = pool_object("a", "10.20.40.0/24")
-    config.update([others, *GOOD], [ad_object()], {}, [])
-    config.update([others, pool_object("p", "10.20.40.0/25")], [ad_object()], {}, [])
+    config.update([others, *GOOD], [ad_object()], [], [])
+    config.update([others, pool_object("p", "10.20.40.0/25")], [ad_object()], [], [])
     assert pools(config) == {"a": ["10.20.40.0/24"], "p": ["10.20.30.0/24"]}
     swapped = [pool_object("a", "10.20.30.0/24"), pool_object("p", "10.20.40.0/25")]
-    config.update(swapped, [ad_object()], {}, [])
+    config.update(swapped, [ad_object()], [], [])
     assert pools(config) == {"a": ["10.20.30.0/24"], "p": ["10.20.40.0/25"]}
 
 
 def test_after_a_restart_a_mistake_affects_only_its_object() -> None:
     config = ActiveConfig()
     config.update(
-        [*GOOD, TYPO], [ad_object(), ad_object("b", interfaces=["^eth"])], {"L2Advertisement x": "?"}, []
+        [*GOOD, TYPO],
+        [ad_object(), ad_object("b", interfaces=["^eth"])],
+        [Mistake("L2Advertisement x: ?", "L2Advertisement", "x")],
+        [],
     )
     assert pools(config) == {"p": ["10.20.30.0/24"]}
     assert config.in_use is not None
@@ -160,11 +166,11 @@ def test_after_a_restart_a_mistake_affects_only_its_object() -> None:
 def test_a_configuration_whose_only_pool_or_only_advertisement_is_invalid_is_unusable() -> None:
     for things in ([TYPO], [ad_object()]), (GOOD, [ad_object(interfaces=["^eth"])]):
         config = ActiveConfig()
-        config.update(*things, {}, [])
+        config.update(*things, [], [])
         assert config.why_unusable
-        config.update(GOOD, [ad_object()], {}, [])
+        config.update(GOOD, [ad_object()], [], [])
         assert not config.why_unusable
-        config.update(*things, {}, [])  # "ad" had a valid version, but the pool "q" never had one
+        config.update(*things, [], [])  # "ad" had a valid version, but the pool "q" never had one
         assert bool(config.why_unusable) is (things[0] == [TYPO]), "the previous advertisement is in use"
 
 
@@ -174,26 +180,26 @@ def test_a_speaker_that_starts_with_an_invalid_pool_names_a_service_that_it_cann
     kept = replace(service("kept", "10.20.30.1"), annotations=from_pool)
     lost = replace(service("lost", "192.168.1.240"), annotations=from_pool)
     config = ActiveConfig()
-    config.update([*GOOD, pool_object("q", "192.168.1.240-192.168.1.250")], [ad_object()], {}, [])
-    config.update([*GOOD, TYPO], [ad_object()], {}, [])
+    config.update([*GOOD, pool_object("q", "192.168.1.240-192.168.1.250")], [ad_object()], [], [])
+    config.update([*GOOD, TYPO], [ad_object()], [], [])
     assert config.find_lost_service([kept, lost]) == "", "the previous version is in use"
-    for things, errors in (([*GOOD, TYPO], {}), (GOOD, {"IPAddressPool metallb-system/q": "?"})):
+    for things, errors in (([*GOOD, TYPO], []), (GOOD, [Mistake("?", "IPAddressPool", "q")])):
         config = ActiveConfig()
         config.update(things, [ad_object()], errors, [])
         assert config.find_lost_service([kept]) == ""
         assert config.find_lost_service([kept, lost]).startswith(
             "service default/lost has 192.168.1.240 from pool q: "
         )
-    config.update(GOOD, [ad_object()], {}, [])
+    config.update(GOOD, [ad_object()], [], [])
     assert config.find_lost_service([lost]) == "", "the pool was deleted on purpose"
 
 
 def test_a_new_cluster_without_pools_and_one_with_bgp_only_are_usable() -> None:
     """Objects that do not exist are no mistake.  A cluster with BGP only has no L2Advertisement."""
     config = ActiveConfig()
-    config.update([], [], {}, [])
+    config.update([], [], [], [])
     assert not config.why_unusable
-    config.update([*GOOD, TYPO], [], {}, [])
+    config.update([*GOOD, TYPO], [], [], [])
     assert not config.why_unusable
 
 
@@ -203,8 +209,8 @@ def test_a_new_prefix_of_the_lan_waits_without_an_error_until_the_services_are_r
     old = partial(resolve_pools, DynamicState({"p": IPv6Network("2001:db8:1::/64")}))
     new = partial(resolve_pools, DynamicState({"p": IPv6Network("2001:db8:2::/64")}))
     for resolve in (old, new):
-        config.update(suffixes, [ad_object()], {}, [service("web", "2001:db8:1::200")], resolve)
+        config.update(suffixes, [ad_object()], [], [service("web", "2001:db8:1::200")], resolve)
         assert (config.condition, config.why_waiting) == (VALID, "")
         assert pools(config)["p"][0].startswith("2001:db8:1:")
-    config.update(suffixes, [ad_object()], {}, [service("web", "2001:db8:2::200")], new)
+    config.update(suffixes, [ad_object()], [], [service("web", "2001:db8:2::200")], new)
     assert pools(config)["p"][0].startswith("2001:db8:2:")

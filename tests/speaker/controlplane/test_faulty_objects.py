@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 from allocator.controller import Controller
 from allocator.steps import run_at_once
 from crier.election.candidates import ServiceOptions
+from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import L2AdvertisementObject
 from crier.kube.model.bfdprofile import BfdProfileObject
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
@@ -30,7 +31,7 @@ from crier.kube.model.pool import PoolObject
 from crier.kube.model.secret import Secret
 from crier.kube.watch_events import Change
 from speaker.controlplane.active_config import ActiveConfig
-from speaker.controlplane.bgp.config import ActiveBgpConfig, BgpObjects, make_fault
+from speaker.controlplane.bgp.config import ActiveBgpConfig, BgpObjects, Fault
 from speaker.controlplane.bgp.routes import RoutePlanner
 from speaker.controlplane.l2.plan import plan
 from tests.allocator import simulated_cluster
@@ -142,11 +143,11 @@ class Speaker:
 
     def decide(self, store: Store, services: Iterable[Any]) -> dict[str, Any]:
         """Return the nodes that may announce each Service in layer 2, each peer's routes, and the peers."""
-        errors = {
-            f"{kind} {SPACE}/{name}": text
+        errors = [
+            Mistake(f"{name}: {text}", kind, name)
             for (kind, name), text in store.errors.items()
             if kind in ("IPAddressPool", "L2Advertisement")
-        }
+        ]
         self.config.update(store.of("IPAddressPool"), store.of("L2Advertisement"), errors, ())
         assert self.config.in_use is not None
         secrets = {
@@ -161,7 +162,7 @@ class Speaker:
             {f"{SPACE}/{name}": secret for name, secret in secrets.items()},
         )
         undecoded = [
-            make_fault(kind, f"{name}: {text}")
+            Fault(kind, name, f"{name}: {text}")
             for (kind, name), text in store.errors.items()
             if kind not in ("IPAddressPool", "L2Advertisement")
         ]

@@ -20,7 +20,6 @@ from crier.diagnosis.obstacles import Fix
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import AdvertisementSpecWire, read_l2_advertisements
-from crier.kube.model.errors import object_name_in_error
 from crier.kube.model.pool import read_pools
 from crier.ops.remedies import Remedy, kubectl_edit_command
 
@@ -56,8 +55,8 @@ def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
     """Validate pools and L2Advertisements here, and add the other mistakes, which only speakers know."""
     _, pool_errors = read_pools(cluster.pools.values())
     _, layer2_errors = read_l2_advertisements(cluster.l2_advertisements)
-    mistakes = [Mistake(text, POOL, object_name_in_error(text)) for text in pool_errors]
-    mistakes += [Mistake(text, LAYER2, object_name_in_error(text)) for text in layer2_errors]
+    mistakes = [Mistake(str(each), POOL, each.name) for each in pool_errors]
+    mistakes += [Mistake(str(each), LAYER2, each.name) for each in layer2_errors]
     # `mistakes` is None if a speaker is too old to report them in its `/status`.
     reported = {
         node: each.mistakes for node, each in cluster.speaker_reports.items() if each.mistakes is not None

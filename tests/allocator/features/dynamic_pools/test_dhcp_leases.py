@@ -25,6 +25,7 @@ from allocator.features.dynamic_pools.dhcp_leases import (
     REPORT_TIMEOUT,
     DhcpLeases,
 )
+from crier.kube.model.annotations import MAX_LEASES_ANNOTATION, MAX_NAMESPACE_LEASES_ANNOTATION
 from crier.kube.model.dynamic_pools import DynamicState, Grant, LanReport, LeaseResult
 from crier.kube.model.pool import read_pools
 from crier.kube.model.service import ServicePort
@@ -184,7 +185,9 @@ def test_a_shared_lease_is_released_with_its_last_service():
 
 
 def test_a_tenant_gets_no_more_than_its_limit_even_by_deleting_services():
-    cluster = DhcpCluster(replace(HOME, max_leases="3", max_namespace_leases="2"))
+    cluster = DhcpCluster(
+        replace(HOME, annotations={MAX_LEASES_ANNOTATION: "3", MAX_NAMESPACE_LEASES_ANNOTATION: "2"})
+    )
     cluster.add(*(service(f"tenant/s{number}") for number in range(5)))
     cluster.remove("tenant/s0")
     cluster.add(service("a"), service("b"))
@@ -337,15 +340,15 @@ def test_a_dual_stack_service_requests_its_lease_when_it_can_get_both_addresses(
     [
         (pool("home", "0.0.0.0/32", "192.0.2.0/28"), "only IPv4 entry"),
         (pool("home", "dhcp"), "write 0.0.0.0/32"),
-        (replace(HOME, max_leases="many"), "is not in 0..250"),
+        (replace(HOME, annotations={MAX_LEASES_ANNOTATION: "many"}), "is not in 0..250"),
     ],
 )
 def test_an_invalid_pool_is_refused(invalid, error):
-    assert error in read_pools([invalid])[1][0]  # the first error
+    assert error in read_pools([invalid]).errors[0].text
 
 
 def test_a_service_that_returns_revives_its_released_lease_within_the_limit():
-    cluster = DhcpCluster(replace(HOME, max_leases="1"))
+    cluster = DhcpCluster(replace(HOME, annotations={MAX_LEASES_ANNOTATION: "1"}))
     cluster.add(service("web"))
     assert cluster.dhcp.next_at == int(cluster.now) + REPORT_TIMEOUT  # a speaker must report by then
     cluster.report("web", "192.0.2.50")

@@ -63,7 +63,7 @@ def test_a_fixed_pool_keeps_its_addresses_in_the_prefix():
 
 
 def test_two_pools_may_not_have_the_same_suffix():
-    assert "overlaps" in read_pools([pool("a", "::200-::250"), pool("b", "::240/124")])[1][0]  # first error
+    assert "overlaps" in read_pools([pool("a", "::200-::250"), pool("b", "::240/124")]).errors[0].text
 
 
 @pytest.mark.parametrize(

@@ -290,7 +290,7 @@ def test_valid_parts_of_a_pool_are_used() -> None:
     ]
     assert pools[1].allocation is not None
     assert pools[1].allocation.why_not_allowed("n", {}, {}) == "has errors in its serviceAllocation"
-    assert [problem.partition(": ")[0] for problem in problems] == ["a", "b", "c"]
+    assert [problem.name for problem in problems] == ["a", "b", "c"]
 
 
 def test_the_age_of_an_object_is_that_of_its_spec() -> None:

@@ -199,7 +199,7 @@ def test_programs_keep_little_of_what_users_write() -> None:
         assert len(repr(found)) < 200_000
         assert (found.key, found.has_local_policy, found.uid) == ("shop/web", True, "u")
     assert len(repr(speaker)) < 3000  # a speaker needs even less than the controller
-    assert len(explain_unknown_annotations(controller.annotations)) == 5  # the limit for misspelled keys
+    assert len(explain_unknown_annotations(controller.annotations)) == 5 + 1  # misspelled keys; the node
     assert len(controller.ports) == MAX_SHARED_PORTS + 1, "so the controller sees that there are too many"
 
     web["metadata"]["annotations"]["metallb.io/allow-shared-ip"] = f"{long}2"

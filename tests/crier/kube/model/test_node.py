@@ -12,7 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crier.kube.model.addresses import parse_address
-from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, MAX_DRAINED, Node, parse_drain
+from crier.kube.model.annotation_values import MAX_DRAINED, parse_drain
+from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, Node
 
 
 def decoded(annotation: str) -> Node:

@@ -224,6 +224,17 @@ async def test_an_unreachable_peer_has_its_reason_in_status(cluster: Cluster) ->
         assert (error["remedy"], error["is_here"]) == ("start it, or correct the address or port", True)
 
 
+async def test_state_and_status_page_follow_the_annotation_of_a_pool(cluster: Cluster) -> None:
+    await cluster.make(resources.IP_ADDRESS_POOLS, "two", SPACE, spec={"addresses": ["198.51.100.0/28"]})
+    async with running(cluster) as speaker:
+        for value, result, faulty in (("no", "Invalid", ["two"]), ("false", "Valid", [])):
+            patch = {"metadata": {"annotations": {"crier.dev/share-across-namespaces": value}}}
+            await cluster.api.patch(resources.IP_ADDRESS_POOLS, "two", patch, namespace=SPACE)
+            await until(lambda: state(cluster), lambda found, result=result: found.get("result") == result)
+            mistakes = json.loads((await speaker.fetch("/status"))[1])["mistakes"]
+            assert [each["name"] for each in mistakes if each["kind"] == "IPAddressPool"] == faulty
+
+
 async def test_an_invalid_peer_is_in_state_events_and_metrics(cluster: Cluster) -> None:
     await cluster.make(resources.BGP_PEERS, "good", SPACE, spec=peer_spec())
     async with running(cluster) as speaker:

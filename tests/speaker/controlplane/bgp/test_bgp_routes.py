@@ -361,7 +361,7 @@ def test_an_advertisement_that_adds_too_many_communities_is_overruled() -> None:
     routes = plan_routes(bgp(peer(), *ads), cluster_view())
     assert set(paths(routes)[f"{WEB4}/32"].communities) >= set(range(60))  # those of ad0: 0:0 to 0:59
     conflicts = routes.decisions["default/web"].advertisement_conflicts
-    assert conflicts[-1].startswith("ad4: spec.communities: too many")
+    assert str(conflicts[-1]).startswith("ad4: spec.communities: too many")
 
 
 @pytest.mark.parametrize(
@@ -382,7 +382,7 @@ def test_a_new_advertisement_leaves_a_route_as_it_is(spec: dict[str, Any], error
         bgp(peer(), peer("y"), old, new), cluster_view(service("web", WEB4, labels={"app": "web"}))
     )
     assert paths(routes) == {f"{WEB4}/32": Path()}
-    assert routes.decisions["default/web"].advertisement_conflicts == errors
+    assert tuple(map(str, routes.decisions["default/web"].advertisement_conflicts)) == errors
     assert bool(paths(routes, "y")) is bool(errors), "it applies to the peer that the old one does not name"
 
 

@@ -154,7 +154,6 @@ async def test_a_dead_speaker_without_med_delays_the_start_until_its_routes_have
 @pytest.mark.parametrize(
     ("value", "flags", "membership", "why"),
     [
-        ("yes", (), True, 'must be "true" or "false"'),
         ("true", ("--bgp-type=frr-k8s",), True, "FRR-K8s"),
         ("true", (), False, "gossip is disabled"),
     ],
