@@ -119,6 +119,7 @@ class Controller:
         self.l2_statuses: Mirror[ServiceL2Status] = Mirror(ServiceL2Status.decode, keep_changes=True)
         self.slices: Mirror[SliceSummary] = Mirror(SliceSummary.decode, keep_changes=True)
         """The EndpointSlices.  If RBAC does not allow reading them, no VIP moves to its pods' node."""
+        self.slices.can_wait = self._is_unserved
         self.table_lock = trio.Lock()
         """Held during each pass.  Other tasks hold it while they read `allocator`."""
         self.reconciled = Wakeup()
@@ -126,7 +127,7 @@ class Controller:
         self.reconciliations = 0
         self.api = api
         self.recorder = recorder
-        self._namespace = namespace
+        self._namespace, self._lb_class = namespace, options.lb_class
         self._wakeup = Wakeup()
         self.updater = ServiceUpdater(
             api, recorder, self.services.objects, self.allocator.table, unix_time, self._wakeup.set
@@ -218,6 +219,11 @@ class Controller:
     def _on_node_change(self) -> None:
         self._nodes_changed = True
         self._wakeup.set()
+
+    def _is_unserved(self, summary: SliceSummary) -> bool:
+        """Return whether the Service can get no VIP.  If that changes, a pass begins, and reads its pods."""
+        service = self.services.objects.get(summary.service)
+        return service is None or not service.is_served_by(self._lb_class)
 
     def _on_slice_change(self) -> None:
         """Start a pass only if the pods of a Service with a VIP have changed, or the first list is in."""
@@ -330,6 +336,7 @@ class Controller:
         finished = self.updater.queue.take_finished(received_at.keys(), self.services.restores)
         changed = received_at.keys() | finished | self.updater.end_pauses(now)
         moved = self._placement.read_statuses(self.l2_statuses.take_changes(), self.l2_statuses.objects)
+        self._placement.read_slices(self.slices.take_changes(), self.slices.objects)  # those that have waited
         return _Changes(changed, received_at, moved, frozenset(self.updater.queue.busy))
 
     def _read_configuration(self, now: float) -> Steps[bool]:

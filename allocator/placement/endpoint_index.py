@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from crier.election.pod_nodes import PodNodes
-from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.endpoints import decode_nodes
 
 
 class SliceSummary(NamedTuple):
@@ -24,8 +24,12 @@ class SliceSummary(NamedTuple):
     @classmethod
     def decode(cls, data: bytes) -> SliceSummary:
         """Decode the JSON of an EndpointSlice.  Raises DecodeError if it is invalid."""
-        endpoint_slice = EndpointSlice.decode(data)
-        return cls(endpoint_slice.service_key, PodNodes.of([endpoint_slice]))
+        service, endpoints = decode_nodes(data)
+        pods = [each for each in endpoints if not (each.conditions and each.conditions.terminating)]
+        ready = [
+            pod.node_name or "" for pod in pods if not pod.conditions or pod.conditions.ready is not False
+        ]
+        return cls(service, PodNodes.of_nodes(ready, [pod.node_name or "" for pod in pods]))
 
 
 class EndpointIndex:

@@ -6,7 +6,7 @@ VIP (`allocator/placement/move_timing.py`).  Speakers and the command `crier` fi
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from crier.kube.model.endpoints import EndpointSlice
@@ -30,6 +30,15 @@ class PodNodes(NamedTuple):
     def of(cls, slices: Iterable[EndpointSlice]) -> PodNodes:
         """Summarize the endpoints in these EndpointSlices."""
         return cls.combine(map(_summarize, slices))
+
+    @classmethod
+    def of_nodes(cls, ready: Iterable[str], running: Collection[str]) -> PodNodes:
+        """Summarize one EndpointSlice.  The arguments have the node of each pod that is not terminating."""
+        first_ready, first_running = _first_two(ready), _first_two(running)
+        # Equal tuples are stored once, because the controller keeps a summary of every EndpointSlice.
+        return cls(
+            first_ready, first_ready if first_running == first_ready else first_running, len(running) > 1
+        )
 
     @classmethod
     def combine(cls, summaries: Iterable[PodNodes]) -> PodNodes:
@@ -57,11 +66,7 @@ class PodNodes(NamedTuple):
 
 def _summarize(endpoint_slice: EndpointSlice) -> PodNodes:
     pods = [endpoint for endpoint in endpoint_slice.endpoints if not endpoint.terminating]
-    ready = _first_two(pod.node_name for pod in pods if pod.ready)
-    running = _first_two(pod.node_name for pod in pods)
-    # Equal tuples are stored once, because the controller keeps a summary of every EndpointSlice.
-    running = ready if running == ready else running
-    return PodNodes(ready, running, len(pods) > 1)
+    return PodNodes.of_nodes((pod.node_name for pod in pods if pod.ready), [pod.node_name for pod in pods])
 
 
 def _first_two(nodes: Iterable[str]) -> tuple[str, ...]:

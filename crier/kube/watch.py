@@ -64,8 +64,8 @@ class Mirror(Generic[T]):
         """If set, it gets each new version of an object and the stored one, and returns what to store."""
         self.is_wanted: Callable[[T], bool] = lambda _: True
         """An object enters the copy only once this returns True for it.  It then stays until its deletion."""
-        self.can_wait: Callable[[Change[T]], bool] | None = None
-        """If set, the watch's thread asks it whether a change may stay unapplied until `take_changes`."""
+        self.can_wait: Callable[[T], bool] | None = None
+        """If set, the watch's thread asks it whether an object's changes may wait until `take_changes`."""
         self.synced = False
         """True after the first complete list of the objects. It never becomes False again."""
         self.connected = False
@@ -142,7 +142,8 @@ class Mirror(Generic[T]):
         if self.can_wait is None or not changes or len(self._deferred) >= MAX_DEFERRED:
             return False
         self._deferred.extend(changes)  # first, because the answer can change at any moment
-        return all(map(self.can_wait, changes))
+        versions = (each for change in changes for each in (change.object, self._objects.get(change.key)))
+        return all(self.can_wait(each) for each in versions if each is not None)
 
     def apply_deferred(self) -> bool:
         return sum(self.apply(self._deferred.popleft()) for _ in range(len(self._deferred))) > 0

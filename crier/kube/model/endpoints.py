@@ -1,7 +1,8 @@
 """Decodes EndpointSlices: the endpoints of a Service, with their nodes and states.
 
 `EndpointSlice` has all that the command `crier` needs.  `EndpointNodes` is a much smaller form for the
-speakers, which only need to know on which nodes a Service has pods.
+speakers, which only need to know on which nodes a Service has pods.  The controller needs as little, and also
+uses `decode_nodes`.
 
 The `...Wire` structs mirror the API's JSON, with only the fields that are needed.
 """
@@ -138,7 +139,7 @@ def _endpoint(entry: _EndpointWire) -> Endpoint:
 
 
 class _NodeWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
-    """The fields of an endpoint that speakers use."""
+    """The fields of an endpoint that speakers and the controller use."""
 
     node_name: str | None = None
     conditions: _ConditionsWire | None = None
@@ -155,7 +156,7 @@ class _NodesMetaWire(msgspec.Struct, frozen=True):
 
 
 class _NodesWire(msgspec.Struct, frozen=True):
-    """The fields that speakers use. The decoder skips all others, which may be large."""
+    """The decoder skips all other fields, which may be large."""
 
     metadata: _NodesMetaWire
     endpoints: tuple[_NodeWire, ...] | None = None
@@ -164,16 +165,23 @@ class _NodesWire(msgspec.Struct, frozen=True):
 _NODES: Final = msgspec.json.Decoder(_NodesWire)
 
 
+def decode_nodes(data: bytes) -> tuple[str, tuple[_NodeWire, ...]]:
+    """Return an EndpointSlice's Service or "", and its endpoints without addresses.  Raises DecodeError."""
+    decoded = wire.decode(_NODES, data)
+    meta, service = decoded.metadata, decoded.metadata.labels.service if decoded.metadata.labels else ""
+    if not meta.name or not meta.namespace:
+        raise DecodeError("metadata.name or metadata.namespace is missing")
+    return f"{meta.namespace}/{service}" if service else "", decoded.endpoints or ()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
-class EndpointNodes(Namespaced):
+class EndpointNodes:
     """The nodes of the endpoints in an EndpointSlice, in little memory.
 
     Users can create EndpointSlices with 1,000 endpoints on nodes that do not exist, with names of 253
     letters. Each speaker has a copy of all EndpointSlices. So this has only 8 bytes for each endpoint.
     """
 
-    namespace: str
-    name: str
     service_key: str
     """`namespace/name` of the Service. Empty if the slice belongs to no Service."""
     ready: bytes = b""
@@ -193,12 +201,9 @@ class EndpointNodes(Namespaced):
     @classmethod
     def decode(cls, data: bytes) -> EndpointNodes:
         """Decode the JSON of an EndpointSlice. Raises DecodeError if it is invalid."""
-        decoded = wire.decode(_NODES, data)
-        meta, service = decoded.metadata, decoded.metadata.labels.service if decoded.metadata.labels else ""
-        if not meta.name or not meta.namespace:
-            raise DecodeError("metadata.name or metadata.namespace is missing")
+        service_key, endpoints = decode_nodes(data)
         ready, draining, unready = array("q"), array("q"), array("q")
-        for entry in decoded.endpoints or ():
+        for entry in endpoints:
             if entry.conditions is None or entry.conditions.ready is not False:
                 ready.append(hash(entry.node_name or ""))
             elif entry.conditions.serving:
@@ -206,9 +211,7 @@ class EndpointNodes(Namespaced):
             else:
                 unready.append(hash(entry.node_name or ""))
         return cls(
-            namespace=meta.namespace,
-            name=meta.name,
-            service_key=f"{meta.namespace}/{service}" if service else "",
+            service_key=service_key,
             ready=array("q", sorted(ready)).tobytes(),
             draining=array("q", sorted(draining)).tobytes(),
             unready=array("q", sorted(unready)).tobytes(),

@@ -190,6 +190,10 @@ class Service(Namespaced):
     def is_load_balancer(self) -> bool:
         return self.type == "LoadBalancer"
 
+    def is_served_by(self, lb_class: str) -> bool:
+        """Return whether the load balancer of this class gives the Service its addresses."""
+        return self.is_load_balancer and (self.load_balancer_class or "") == lb_class
+
     @property
     def has_local_policy(self) -> bool:
         """True with externalTrafficPolicy Local: only nodes with an endpoint may announce the Service."""

@@ -22,7 +22,6 @@ from weakref import WeakValueDictionary
 from crier.kube.model.endpoints import Endpoint, EndpointNodes, EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.watch import Mirror
-from crier.kube.watch_events import Change
 
 ELSEWHERE: Final = "-"
 """Replaces the name of any node that does not exist.  No node can have this name."""
@@ -63,11 +62,7 @@ class EndpointTable:
         self._counts_by_service: dict[str, Counter[Place]] = {}
         """The same numbers for each Service."""
         self._served: set[str] = set()
-        slices.can_wait = self._is_unserved
-
-    def _is_unserved(self, change: Change[EndpointNodes]) -> bool:
-        versions = change.object, self._slices.objects.get(change.key)
-        return not any(each and each.service_key in self._served for each in versions)
+        slices.can_wait = lambda each: each.service_key not in self._served
 
     def update(self, served: AbstractSet[str], others: AbstractSet[str]) -> set[str]:
         """Count `served` from now on, but not `others`.  Return the Services whose endpoints changed."""

@@ -127,7 +127,7 @@ class Watches:
         self._node_facts: frozenset[NodeFacts] = frozenset()
 
     def _serves(self, service: Service) -> bool:
-        return service.is_load_balancer and (service.load_balancer_class or "") == self._settings.lb_class
+        return service.is_served_by(self._settings.lb_class)
 
     @property
     def own_lease(self) -> NodeFacts | None:
