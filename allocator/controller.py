@@ -164,7 +164,10 @@ class Controller:
         node_entries = {str(address) for address in self.allocator.table.avoided.node_entries}
         excluded = {pool.name for pool in self.pools.objects.values() if not pool.alerts_unannounced}
         for key, service in self._pass_services.items():
-            addresses, pool = self._placement.vips.addresses_of(key), service.annotations.get(ALLOCATED_FROM)
+            addresses = self._placement.vips.addresses_of(key)
+            assignment = self.allocator.table.assignment_of(key)
+            # A tool may remove the annotation, and the table is incomplete during a pass.
+            pool = assignment.pool if assignment else service.annotations.get(ALLOCATED_FROM)
             if addresses and pool not in excluded and self._placement.endpoints.find_pod_nodes([key]).ready:
                 yield from ((key, address) for address in addresses if address not in node_entries)
 

@@ -26,6 +26,7 @@ from speaker.features.serving.feature import ServingTests
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent, Hello
 from speaker.metrics import Metrics
+from tests.manifests import helm
 from tests.manifests.metrics import (
     CONTROLLER,
     DASHBOARD,
@@ -292,12 +293,12 @@ def test_alerts_fire(name: str, tmp_path: Path) -> None:
     check_rules(case["series"], tmp_path, alert_rule_test=[check])
 
 
-def check_rules(series: Mapping[str, str], directory: Path, **checks: object) -> None:
+def check_rules(series: Mapping[str, str], directory: Path, rules: object = RULES, **checks: object) -> None:
     """Let promtool evaluate all rules each minute, and run these checks."""
     inputs = [{"series": name, "values": values} for name, values in series.items()]
     test = {"interval": "1m", "input_series": inputs, **checks}
     document = {"rule_files": ["rules.yaml"], "evaluation_interval": "1m", "tests": [test]}
-    (directory / "rules.yaml").write_text(yaml.safe_dump(RULES), encoding="utf-8")
+    (directory / "rules.yaml").write_text(yaml.safe_dump(rules), encoding="utf-8")
     (directory / "test.yaml").write_text(yaml.safe_dump(document), encoding="utf-8")
     done = promtool("test", "rules", str(directory / "test.yaml"))
     assert done.returncode == 0, done.stdout + done.stderr
@@ -356,6 +357,34 @@ HARMLESS: dict[str, dict[str, str]] = {
 @pytest.mark.parametrize("name", HARMLESS)
 def test_no_alert_fires(name: str, tmp_path: Path) -> None:
     check_number_of_alerts(HARMLESS[name], 0, tmp_path)
+
+
+OF_CONTROLLER = {"crier_controller_leading": "1x30", EXPECTED: "1x30"}
+OF_SPEAKERS = {BY_LAYER2: "1x30", 'crier_speaker_members_reachable{instance="a"}': "1x30"}
+
+
+@pytest.mark.system
+@pytest.mark.usefixtures("helm_program")
+@pytest.mark.parametrize(
+    ("values", "series", "alert"),
+    [
+        ({"speaker": {"enabled": False}}, OF_CONTROLLER, ""),
+        ({"speaker": {"enabled": False}}, {}, "CrierNoController"),
+        ({"controller": {"enabled": False}}, OF_SPEAKERS, ""),
+        ({"controller": {"replicas": 0}}, OF_SPEAKERS, ""),
+        ({"controller": {"enabled": False}, "speaker": {"enabled": False}}, {}, ""),
+        ({}, OF_CONTROLLER, "CrierServiceNotAnnounced"),
+        ({}, OF_SPEAKERS, "CrierNoController"),
+    ],
+)
+def test_only_a_component_that_should_run_is_missed(
+    values: dict[str, Any], series: dict[str, str], alert: str, tmp_path: Path
+) -> None:
+    documents = helm.render({**values, "prometheus": {"prometheusRule": {"enabled": True}}}, tmp_path)
+    (rules,) = (document["spec"] for document in documents if document["kind"] == "PrometheusRule")
+    samples = [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else []
+    check = {"expr": "group by (alertname) (ALERTS)", "eval_time": "30m", "exp_samples": samples}
+    check_rules(series, tmp_path, rules, promql_expr_test=[check])
 
 
 @pytest.mark.system

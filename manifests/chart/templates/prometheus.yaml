@@ -113,6 +113,14 @@ spec:
 {{- end }}
 {{- if $values.prometheusRule.enabled }}
 {{- $alerts := .Files.Get "files/prometheus/alerts.yaml" | fromYaml }}
+{{- /* Two alerts fire if the metrics of a component are missing, so they go with that component. */}}
+{{- $disabled := default list $values.prometheusRule.disabledAlerts }}
+{{- if not .Values.speaker.enabled }}
+{{- $disabled = append $disabled "CrierServiceNotAnnounced" }}
+{{- end }}
+{{- if not (and .Values.controller.enabled (include "crier.controllerReplicas" . | int)) }}
+{{- $disabled = append $disabled "CrierNoController" }}
+{{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -150,7 +158,7 @@ spec:
         {{- with $how.labels }}
         {{- $_ := set $rule "labels" (include "crier.texts" . | fromYaml) }}
         {{- end }}
-        {{- if and $how.enabled (not (has $rule.alert $values.prometheusRule.disabledAlerts)) }}
+        {{- if and $how.enabled (not (has $rule.alert $disabled)) }}
         {{- $enabled = append $enabled $rule }}
         {{- end }}
         {{- end }}

@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import trio
+
 from allocator.status.metrics import registry
 from crier.kube.resources import ENDPOINT_SLICES, IP_ADDRESS_POOLS, SERVICES
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
@@ -90,3 +92,19 @@ async def test_a_pool_can_be_excluded_from_the_expected_vips() -> None:
             metrics = registry(controller).render()
             assert b'vip_expected{service="default/lan"' in metrics
             assert (b'vip_expected{service="default/calico"' in metrics) == (value == "true")
+
+
+@on_virtual_clock
+async def test_a_pool_stays_excluded_while_a_tool_removes_the_annotations_of_its_service() -> None:
+    async with open_cluster() as cluster, open_controller(cluster) as controller:
+        await cluster.add_pool("calico", "198.51.100.1/32")
+        patch = {"metadata": {"annotations": {"crier.dev/alert-unannounced": "false"}}}
+        await cluster.api.patch(IP_ADDRESS_POOLS, "calico", patch, namespace=SYSTEM)
+        await cluster.add_service_and_wait("web")
+        await add_pod(cluster, "web", ready=True)
+        await cluster.rest()
+        for _ in range(20):  # the controller then pauses its writes
+            await cluster.patch_service("web", {"metadata": {"annotations": None}})
+            await trio.sleep(1)
+        assert (cluster.ips("web"), cluster.pool_of("web")) == (["198.51.100.1"], "")
+        assert b"vip_expected" not in registry(controller).render()
