@@ -10,11 +10,9 @@ function returns the valid objects and, second, the errors.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final, cast
-
-import msgspec
 
 from crier.kube import resources
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
@@ -30,7 +28,7 @@ from crier.kube.model.community import CommunityObject, read_communities
 from crier.kube.model.errors import CONFIGURATION_ERROR, LIKELY_MISTAKE, Problem, quote
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
-from crier.kube.model.pool import PoolIndex, PoolObject
+from crier.kube.model.pool import Pool, PoolIndex, PoolObject
 from crier.kube.model.wire import SpecObject
 from crier.kube.resources import Resource
 from crier.policy.common_mistakes import explain_misaligned_cidr
@@ -38,6 +36,18 @@ from crier.policy.node_addresses import find_node_addresses
 
 UNKNOWN_REFERENCE: Final = "UnknownReference"
 """Reason of a finding about a missing object.  The configuration is still valid, as in MetalLB."""
+_KINDS: Final[Mapping[Resource, tuple[str, Callable[[bytes], Any]]]] = {
+    resources.IP_ADDRESS_POOLS: ("pools", PoolObject.decode),
+    resources.L2_ADVERTISEMENTS: ("l2_advertisements", L2AdvertisementObject.decode),
+    resources.BGP_ADVERTISEMENTS: ("bgp_advertisements", BgpAdvertisementObject.decode),
+    resources.BGP_PEERS: ("peers", BgpPeerObject.decode),
+    resources.BFD_PROFILES: ("profiles", BfdProfileObject.decode),
+    resources.COMMUNITIES: ("communities", CommunityObject.decode),
+    resources.NODES: ("nodes", Node.decode),
+    resources.NAMESPACES: ("namespaces", Namespace.decode),
+}
+"""Each kind's field in `ConfigObjects`, and its decoder."""
+DECODERS: Final = {resource: decode for resource, (_, decode) in _KINDS.items()}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +64,10 @@ class ConfigObjects:
     namespaces: tuple[Namespace, ...] = ()
     undecoded: Mapping[Resource, Mapping[str, str]] = field(default_factory=dict)
     """The decoding error of each malformed object, by its kind and `namespace/name`."""
+
+    @classmethod
+    def of(cls, by_kind: Mapping[Resource, Iterable[Any]], **others: Any) -> ConfigObjects:
+        return cls(**others | {_KINDS[resource][0]: tuple(each) for resource, each in by_kind.items()})
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,33 +96,31 @@ class ConfigFinding:
         return f"{self.resource.kind} {self.name}: {self.text}"
 
 
-def validate(objects: ConfigObjects, pools: PoolIndex) -> tuple[ConfigFinding, ...]:
-    """Return all findings, faults first.  `pools`: the pools in use."""
+def find_errors(objects: ConfigObjects, pools: Iterable[Pool]) -> Mapping[Resource, Sequence[Problem]]:
+    """Return the errors of each kind but IPAddressPools, whose errors come with the valid `pools`."""
     aliases, alias_problems = read_communities(objects.communities)
     node_labels = {node.name: node.labels for node in objects.nodes}
     ads, ad_problems = read_bgp_advertisements(objects.bgp_advertisements, aliases)
     # Match the advertisements with their pools, only to get the errors: an aggregation length that does not
     # fit a pool, or two advertisements that give one route different attributes.
-    _, conflicts = attach_bgp_advertisements(ads, pools.pools.values(), node_labels)
-    # The errors of pools are left to `reader.py`, because the allocator needs them.
-    kinds: list[tuple[Resource, Sequence[Any], Iterable[Problem]]] = [
-        (
-            resources.L2_ADVERTISEMENTS,
-            objects.l2_advertisements,
-            read_l2_advertisements(objects.l2_advertisements)[1],
-        ),
-        (resources.BGP_ADVERTISEMENTS, objects.bgp_advertisements, (*ad_problems, *conflicts)),
-        (resources.BGP_PEERS, objects.peers, find_peer_errors(objects.peers)),
-        (resources.BFD_PROFILES, objects.profiles, read_bfd_profiles(objects.profiles)[1]),
-        (resources.COMMUNITIES, objects.communities, alias_problems),
-        (resources.IP_ADDRESS_POOLS, objects.pools, ()),
-        (resources.NODES, objects.nodes, ()),
-        (resources.NAMESPACES, objects.namespaces, ()),
-    ]
-    alias_names = {entry.name for each in objects.communities for entry in each.spec.communities or ()}
+    _, conflicts = attach_bgp_advertisements(ads, pools, node_labels)
+    return {
+        resources.L2_ADVERTISEMENTS: read_l2_advertisements(objects.l2_advertisements).errors,
+        resources.BGP_ADVERTISEMENTS: (*ad_problems, *conflicts),
+        # Without BFDProfiles and Secrets, which may not exist yet.  Only speakers read the Secrets.
+        resources.BGP_PEERS: read_bgp_peers(objects.peers, profiles={}, secrets=None).errors,
+        resources.BFD_PROFILES: read_bfd_profiles(objects.profiles)[1],
+        resources.COMMUNITIES: alias_problems,
+    }
+
+
+def validate(objects: ConfigObjects, pools: PoolIndex) -> tuple[ConfigFinding, ...]:
+    """Return all findings, faults first.  `pools`: the pools in use."""
+    errors = find_errors(objects, pools.pools.values())
     faults: list[ConfigFinding] = []
-    warnings = [*_find_missing(objects, alias_names), *_find_likely_mistakes(objects, pools)]
-    for resource, of_kind, problems in kinds:
+    warnings = [*_find_missing(objects), *_find_likely_mistakes(objects, pools)]
+    for resource, (field_name, _) in _KINDS.items():
+        of_kind, problems = getattr(objects, field_name), errors.get(resource, ())
         by_name = {each.name: each for each in of_kind}
         for key, reason in sorted(objects.undecoded.get(resource, {}).items()):
             namespace, _, name = key.rpartition("/")
@@ -122,19 +134,6 @@ def validate(objects: ConfigObjects, pools: PoolIndex) -> tuple[ConfigFinding, .
             if invalid.reason != CONFIGURATION_ERROR  # that is among the object's errors
         )
     return (*faults, *warnings)
-
-
-def _without_secret(peer: BgpPeerObject) -> BgpPeerObject:
-    """Return the peer without its passwordSecret, which may not exist yet and which only speakers read."""
-    spec: Any = msgspec.structs.replace(peer.spec, password_secret=None)
-    return replace(peer, spec=spec)
-
-
-def find_peer_errors(peers: Iterable[BgpPeerObject]) -> tuple[Problem, ...]:
-    """Return the errors of BGPPeers that can be seen without their Secrets."""
-    # A peer with a password keeps its passwordSecret, because having both is such an error.
-    checked = [peer if peer.spec.password else _without_secret(peer) for peer in peers]
-    return read_bgp_peers(checked, {}, {})[1]  # without BFDProfiles and Secrets
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,13 +156,14 @@ class _Targets:
                 yield ConfigFinding.about(resource, obj, text, UNKNOWN_REFERENCE, self.kind)
 
 
-def _find_missing(objects: ConfigObjects, alias_names: Collection[str]) -> Iterator[ConfigFinding]:
+def _find_missing(objects: ConfigObjects) -> Iterator[ConfigFinding]:
     """Find references to objects that do not exist."""
     pools = _Targets("IPAddressPool", {pool.name for pool in objects.pools}, "the name selects nothing")
     peers = _Targets("BGPPeer", {peer.name for peer in objects.peers}, "no router gets the routes")
     profiles = _Targets("BFDProfile", {each.name for each in objects.profiles}, "BFD uses the default values")
     # A Community defines aliases for BGP communities.  A BGPAdvertisement with an undefined alias "waits": it
     # announces nothing until the alias is defined.
+    alias_names = {entry.name for each in objects.communities for entry in each.spec.communities or ()}
     aliases = _Targets("Community", alias_names, "the advertisement waits")
     for l2_ad in objects.l2_advertisements:
         names = l2_ad.spec.ip_address_pools

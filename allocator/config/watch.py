@@ -6,24 +6,16 @@ Events.  A `Mirror` is the local copy of all objects of one kind.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
 import trio
 
-from allocator.config.validation import ConfigFinding, ConfigObjects, validate
-from crier.kube import resources
+from allocator.config.validation import DECODERS, ConfigFinding, ConfigObjects, validate
 from crier.kube.client import Api
-from crier.kube.model.advertisement import L2AdvertisementObject
-from crier.kube.model.bfdprofile import BfdProfileObject
-from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
-from crier.kube.model.bgppeer import BgpPeerObject
-from crier.kube.model.community import CommunityObject
-from crier.kube.model.namespace import Namespace
-from crier.kube.model.node import Node
-from crier.kube.model.pool import PoolIndex, PoolObject
-from crier.kube.resources import Resource
+from crier.kube.model.pool import PoolIndex
+from crier.kube.resources import IP_ADDRESS_POOLS, NAMESPACES, NODES, Resource
 from crier.kube.watch import Mirror, watch
 
 
@@ -35,24 +27,11 @@ class ConfigWatch:
     """
 
     def __init__(
-        self,
-        api: Api,
-        changed: Callable[[], None],
-        pools: Mirror[PoolObject],
-        nodes: Mirror[Node],
-        namespaces: Mirror[Namespace],
-        l2_advertisements: Mirror[L2AdvertisementObject],
-        peers: Mirror[BgpPeerObject],
-        *,
-        namespace: str,
+        self, api: Api, changed: Callable[[], None], shared: Mapping[Resource, Mirror[Any]], *, namespace: str
     ) -> None:
-        """Share five mirrors with the controller, so that these kinds need no second watch."""
-        self.l2_advertisements = l2_advertisements
-        self.bgp_advertisements = Mirror(BgpAdvertisementObject.decode)
-        self.peers = peers
-        self.profiles = Mirror(BfdProfileObject.decode)
-        self.communities = Mirror(CommunityObject.decode)
-        self._pools, self._nodes, self._namespaces = pools, nodes, namespaces
+        """Use the controller's mirrors, `shared`, so that these kinds need no second watch."""
+        self._own = {kind: Mirror(decode) for kind, decode in DECODERS.items() if kind not in shared}
+        self._mirrors = {**shared, **self._own}
         self._api = api
         self._changed = changed
         self._namespace = namespace
@@ -62,15 +41,13 @@ class ConfigWatch:
 
     @property
     def synced(self) -> bool:
-        return self._nodes.synced and all(mirror.synced for _, mirror in self._kinds())
+        return all(mirror.synced for mirror in self._mirrors.values())
 
     async def run(self) -> None:
         ours = partial(watch, self._api, namespace=self._namespace)
         async with trio.open_nursery() as nursery:
-            for resource, mirror in self._kinds():
-                # The controller already watches these two kinds.
-                if mirror is not self.l2_advertisements and mirror is not self.peers:
-                    nursery.start_soon(ours, resource, mirror, self._changed)
+            for resource, mirror in self._own.items():
+                nursery.start_soon(ours, resource, mirror, self._changed)
 
     def findings(self, pools: PoolIndex) -> tuple[ConfigFinding, ...]:
         """Return the faults and warnings of all objects.  Validates again only after a change.
@@ -83,21 +60,10 @@ class ConfigWatch:
         return self._findings
 
     def _objects(self) -> ConfigObjects:
-        return ConfigObjects(
-            pools=tuple(pool.without_status() for pool in self._pools.objects.values()),
-            l2_advertisements=tuple(self.l2_advertisements.objects.values()),
-            bgp_advertisements=tuple(self.bgp_advertisements.objects.values()),
-            peers=tuple(self.peers.objects.values()),
-            profiles=tuple(self.profiles.objects.values()),
-            communities=tuple(self.communities.objects.values()),
-            nodes=tuple(self._nodes.objects.values()),
-            namespaces=tuple(self._namespaces.objects.values()),
-            undecoded={resource: dict(mirror.errors) for resource, mirror in self._kinds()},
+        by_kind = {kind: list(mirror.objects.values()) for kind, mirror in self._mirrors.items()}
+        by_kind[IP_ADDRESS_POOLS] = [pool.without_status() for pool in by_kind[IP_ADDRESS_POOLS]]
+        # `reader.py` has the errors of pools, and the API server checks the schema of its own kinds.
+        checked = self._mirrors.keys() - {IP_ADDRESS_POOLS, NODES, NAMESPACES}
+        return ConfigObjects.of(
+            by_kind, undecoded={kind: dict(self._mirrors[kind].errors) for kind in checked}
         )
-
-    def _kinds(self) -> Iterator[tuple[Resource, Mirror[Any]]]:
-        yield resources.L2_ADVERTISEMENTS, self.l2_advertisements
-        yield resources.BGP_ADVERTISEMENTS, self.bgp_advertisements
-        yield resources.BGP_PEERS, self.peers
-        yield resources.BFD_PROFILES, self.profiles
-        yield resources.COMMUNITIES, self.communities

@@ -19,6 +19,7 @@ from allocator.config.watch import ConfigWatch
 from allocator.controller import EVENT_REPEAT_INTERVAL, Controller
 from allocator.status import document as status_document
 from allocator.writes.overwrites import OverwriteDetector
+from crier.kube import resources
 from crier.kube.client import Api, decode_document
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, Invalid, NotFound
 from crier.kube.events import Recorder, Reference
@@ -33,6 +34,7 @@ from crier.kube.model.states import (
     summarize_conditions,
 )
 from crier.kube.resources import CONFIGURATION_STATES, IP_ADDRESS_POOLS, PODS
+from crier.kube.watch import Mirror
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup, backoff_seconds
@@ -72,16 +74,14 @@ class ConfigStatusWriter:
         self._counters_written: dict[str, float] = {}
         """When the counters of each pool were last written, as in `trio.current_time()`, by the pool's
         uid."""
-        self._config = ConfigWatch(
-            api,
-            self._wakeup.set,
-            controller.pools,
-            controller.nodes,
-            controller.namespaces,
-            controller.l2_advertisements,
-            controller.peers,
-            namespace=namespace,
-        )
+        mirrors: dict[resources.Resource, Mirror[Any]] = {
+            IP_ADDRESS_POOLS: controller.pools,
+            resources.L2_ADVERTISEMENTS: controller.l2_advertisements,
+            resources.BGP_PEERS: controller.peers,
+            resources.NODES: controller.nodes,
+            resources.NAMESPACES: controller.namespaces,
+        }
+        self._config = ConfigWatch(api, self._wakeup.set, mirrors, namespace=namespace)
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:

@@ -19,14 +19,12 @@ from typing import Any, Final
 
 import msgspec
 
-from allocator.config.validation import ConfigObjects, validate
+from allocator.config.validation import DECODERS, ConfigObjects, validate
 from allocator.features.webhook import conversion
-from allocator.features.webhook.admission import DECODERS
 from crier.kube import resources as api
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.bgppeer import BASIC_AUTH, read_bgp_peers
 from crier.kube.model.errors import LIKELY_MISTAKE, DecodeError
-from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool, PoolIndex, read_pools
 from crier.kube.model.secret import Secret
@@ -54,7 +52,7 @@ from crier_cli.check.without_effect import (
 )
 from crier_cli.common.flags import DEFAULT_NAMESPACE
 
-_DECODERS: Final = {**DECODERS, api.SERVICES: Service.decode, api.NAMESPACES: Namespace.decode}
+_DECODERS: Final = {**DECODERS, api.SERVICES: Service.decode}
 _CONFIGURATION_KINDS: Final = {
     resource.kind: resource for resource in DECODERS if resource.group == api.METALLB
 }
@@ -301,17 +299,9 @@ class Checker:
 
     def _check_configuration(self, pools: tuple[Pool, ...]) -> None:
         """Report mistakes between pools, advertisements, BGP peers and their Secrets."""
-        objects = ConfigObjects(
-            pools=self._manifests.decoded(api.IP_ADDRESS_POOLS),
-            l2_advertisements=self._manifests.decoded(api.L2_ADVERTISEMENTS),
-            bgp_advertisements=self._manifests.decoded(api.BGP_ADVERTISEMENTS),
-            peers=self._manifests.decoded(api.BGP_PEERS),
-            profiles=self._manifests.decoded(api.BFD_PROFILES),
-            communities=self._manifests.decoded(api.COMMUNITIES),
-            # Advertisements contradict each other only on a node that both select.
-            nodes=self._manifests.decoded(api.NODES) or (Node(name="any"),),
-            namespaces=self._manifests.decoded(api.NAMESPACES),
-        )
+        by_kind = {resource: self._manifests.decoded(resource) for resource in DECODERS}
+        # Advertisements contradict each other only on a node that both select.
+        objects = ConfigObjects.of(by_kind | {api.NODES: by_kind[api.NODES] or (Node(name="any"),)})
         for mistake in validate(objects, PoolIndex(pools)):
             source = self._manifests.sources[mistake.resource][mistake.name]
             if kind := mistake.missing:  # it names an object of this kind that the input lacks

@@ -19,7 +19,6 @@ import msgspec
 import pytest
 import yaml
 
-from allocator.config.validation import find_peer_errors
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.annotations import (
     ADDRESS_POOL,
@@ -32,7 +31,7 @@ from crier.kube.model.annotations import (
 )
 from crier.kube.model.bfdprofile import BfdProfileObject, read_bfd_profiles
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
-from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.bgppeer import BgpPeerObject, read_bgp_peers
 from crier.kube.model.community import CommunityObject, read_communities
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.pool import PoolObject, read_pools
@@ -65,7 +64,7 @@ def _bgp(raw: bytes) -> object:
 
 
 def _peer(raw: bytes) -> object:
-    return strict((None, find_peer_errors([BgpPeerObject.decode(raw)])))
+    return strict(read_bgp_peers([BgpPeerObject.decode(raw)], {}, None))
 
 
 def _bfd(raw: bytes) -> object:

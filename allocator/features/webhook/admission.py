@@ -7,26 +7,16 @@ other.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from allocator.config.validation import find_peer_errors
+from allocator.config.validation import DECODERS, ConfigObjects, find_errors
 from allocator.features.webhook.reviews import AdmissionRequest, AdmissionResponse
-from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
-from crier.kube.model.bfdprofile import BfdProfileObject, read_bfd_profiles
-from crier.kube.model.bgpadvertisement import (
-    BgpAdvertisementObject,
-    attach_bgp_advertisements,
-    read_bgp_advertisements,
-)
-from crier.kube.model.bgppeer import BgpPeerObject
-from crier.kube.model.community import CommunityObject, read_communities
 from crier.kube.model.errors import DecodeError, Problem
-from crier.kube.model.node import Node
-from crier.kube.model.pool import PoolObject, read_pools
+from crier.kube.model.pool import read_pools
 from crier.kube.resources import (
     BFD_PROFILES,
     BGP_ADVERTISEMENTS,
@@ -44,26 +34,14 @@ ExistingObjects: TypeAlias = Mapping[Resource, Sequence[Any]]
 DISABLE_MP: Final = "disable mp is deprecated and has no effect since it's the default behavior now"
 """MetalLB's warning for the field `disableMP` of a BGPPeer."""
 
-DECODERS: Final[Mapping[Resource, Callable[[bytes], Any]]] = {
-    IP_ADDRESS_POOLS: PoolObject.decode,
-    L2_ADVERTISEMENTS: L2AdvertisementObject.decode,
-    BGP_ADVERTISEMENTS: BgpAdvertisementObject.decode,
-    BGP_PEERS: BgpPeerObject.decode,
-    BFD_PROFILES: BfdProfileObject.decode,
-    COMMUNITIES: CommunityObject.decode,
-    NODES: Node.decode,
-}
-
 
 @dataclass(frozen=True, slots=True)
 class Rule:
     """Validates the objects of one kind."""
 
     resource: Resource
-    find_problems: Callable[[Sequence[Any], ExistingObjects], Sequence[Problem]]
-    """Checks all objects of this kind, together with existing objects of other kinds."""
     needs: tuple[Resource, ...]
-    """The kinds whose existing objects `find_problems` needs."""
+    """The kinds whose existing objects the validation needs."""
     operations: tuple[str, ...] = ("CREATE", "UPDATE")
 
 
@@ -82,8 +60,8 @@ def review(
     except DecodeError as problem:
         return AdmissionResponse(allowed=False, message=f"{rule.resource.kind} {request.name}: {problem}")
     others = [other for other in existing[rule.resource] if other.name != candidate.name]
-    before = rule.find_problems(existing[rule.resource], existing)
-    after = rule.find_problems([*others, candidate], existing)
+    before = _find_problems(rule.resource, existing)
+    after = _find_problems(rule.resource, {**existing, rule.resource: [*others, candidate]})
     new = [str(problem) for problem in after if problem not in before]
     return AdmissionResponse(allowed=not new, message="; ".join(new), warnings=_warnings(rule, request))
 
@@ -117,39 +95,23 @@ def _warnings(rule: Rule, request: AdmissionRequest) -> tuple[str, ...]:
     return (DISABLE_MP,) if spec is not None and spec.disable_mp is True else ()
 
 
-def _find_advertisement_problems(objects: Sequence[Any], existing: ExistingObjects) -> Sequence[Problem]:
-    nodes = {node.name: node.labels for node in existing[NODES]}
-    # A community alias may be defined later, so an unknown one is no fault.
-    # The faults of pools are reported when a user changes these pools.
-    pools, _ = read_pools(existing[IP_ADDRESS_POOLS])
-    ads, problems = read_bgp_advertisements(objects, {})
-    # Matching them with the pools finds further errors: an aggregation length that does not fit a pool, or
-    # two advertisements that give one route different attributes.
-    return (*problems, *attach_bgp_advertisements(ads, pools, nodes)[1])
+def _find_problems(resource: Resource, existing: ExistingObjects) -> Sequence[Problem]:
+    """Return the errors of one kind.  Those of the others are reported when a user changes them."""
+    objects = ConfigObjects.of(existing)
+    pools, pool_errors = read_pools(objects.pools)
+    return pool_errors if resource is IP_ADDRESS_POOLS else find_errors(objects, pools)[resource]
 
 
 def _path(kind: str, version: str = "v1beta1") -> str:
     return f"/validate-metallb-io-{version}-{kind}"
 
 
-# Each `read_*` function returns the valid objects and, second, the errors.
 RULES: Final[Mapping[str, Rule]] = {
-    _path("ipaddresspool"): Rule(
-        IP_ADDRESS_POOLS, lambda objects, _: read_pools(objects)[1], (IP_ADDRESS_POOLS,)
-    ),
-    _path("l2advertisement"): Rule(
-        L2_ADVERTISEMENTS, lambda objects, _: read_l2_advertisements(objects)[1], (L2_ADVERTISEMENTS,)
-    ),
-    _path("bgpadvertisement"): Rule(
-        BGP_ADVERTISEMENTS, _find_advertisement_problems, (BGP_ADVERTISEMENTS, IP_ADDRESS_POOLS, NODES)
-    ),
-    _path("community"): Rule(COMMUNITIES, lambda objects, _: read_communities(objects)[1], (COMMUNITIES,)),
-    _path("bgppeer", "v1beta2"): Rule(BGP_PEERS, lambda objects, _: find_peer_errors(objects), (BGP_PEERS,)),
-    _path("bfdprofile"): Rule(
-        BFD_PROFILES,
-        lambda objects, _: read_bfd_profiles(objects)[1],
-        (BFD_PROFILES, BGP_PEERS),
-        ("CREATE", "UPDATE", "DELETE"),
-    ),
+    _path("ipaddresspool"): Rule(IP_ADDRESS_POOLS, (IP_ADDRESS_POOLS,)),
+    _path("l2advertisement"): Rule(L2_ADVERTISEMENTS, (L2_ADVERTISEMENTS,)),
+    _path("bgpadvertisement"): Rule(BGP_ADVERTISEMENTS, (BGP_ADVERTISEMENTS, IP_ADDRESS_POOLS, NODES)),
+    _path("community"): Rule(COMMUNITIES, (COMMUNITIES,)),
+    _path("bgppeer", "v1beta2"): Rule(BGP_PEERS, (BGP_PEERS,)),
+    _path("bfdprofile"): Rule(BFD_PROFILES, (BFD_PROFILES, BGP_PEERS), ("CREATE", "UPDATE", "DELETE")),
 }
 """The rule for each URL path.  The paths are MetalLB's."""

@@ -13,8 +13,9 @@ from typing import Any, Final
 
 import trio
 
+from allocator.config.validation import DECODERS
 from allocator.features.webhook import admission, conversion, reviews
-from allocator.features.webhook.admission import DECODERS, RULES, Rule
+from allocator.features.webhook.admission import RULES, Rule
 from allocator.features.webhook.certificate_manager import CertificateError, CertificateManager
 from allocator.features.webhook.reviews import ConversionRequest, Review
 from crier.kube.client import Api

@@ -54,14 +54,9 @@ def read_bfd_profiles(
     objects: Iterable[BfdProfileObject],
 ) -> tuple[Mapping[str, BfdProfile], tuple[Problem, ...]]:
     """Return the BFDProfiles by name, and all errors. The default replaces an invalid value."""
-    profiles: dict[str, BfdProfile] = {}
     problems: list[Problem] = []
-    for source in sorted(objects, key=lambda source: source.name):
-        if source.name in profiles:
-            text = f"metadata.name: duplicate definition of bfd profile {source.name!r}"
-            problems.append(Problem(source.name, text))
-        else:
-            profiles[source.name] = parse_object(source, _parse, problems)
+    ordered = sorted(objects, key=lambda source: source.name)
+    profiles = {source.name: parse_object(source, _parse, problems) for source in ordered}
     return profiles, tuple(problems)
 
 

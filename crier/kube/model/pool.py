@@ -287,10 +287,6 @@ def read_pools(objects: Iterable[PoolObject]) -> Parsed[Pool]:
     pools: dict[str, Pool] = {}
     claimed = ClaimedAddresses()
     for source in sorted(objects, key=oldest_spec_first):
-        if source.name in pools:
-            text = f"metadata.name: duplicate definition of pool {source.name!r}"
-            problems.append(Problem(source.name, text))
-            continue
         pool = parse_object(source, _parse_pool, problems)
         networks = _claim(claimed, pool.name, pool.networks, problems)
         pool = replace(pool, networks=networks, suffixes=_claim(claimed, pool.name, pool.suffixes, problems))

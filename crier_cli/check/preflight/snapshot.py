@@ -11,22 +11,14 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from allocator.config.validation import ConfigObjects
+from allocator.config.validation import DECODERS, ConfigObjects
 from crier.inspect.surroundings import ObjectName, Surroundings, read_surroundings
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import Forbidden, NotFound
-from crier.kube.model.advertisement import L2AdvertisementObject
-from crier.kube.model.bfdprofile import BfdProfileObject
-from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
-from crier.kube.model.bgppeer import BgpPeerObject
-from crier.kube.model.community import CommunityObject
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.namespace import Namespace
-from crier.kube.model.node import Node
 from crier.kube.model.pod import Pod
-from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
 from crier.kube.resources import Resource
 from crier_cli.check.preflight.inventory import Inventory, read_inventory
@@ -96,15 +88,7 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
                         undecoded[ObjectName.read(resource, item)] = str(problem)
         return tuple(objects)
 
-    configuration = ConfigObjects(
-        pools=await read(resources.IP_ADDRESS_POOLS, PoolObject.decode),
-        l2_advertisements=await read(resources.L2_ADVERTISEMENTS, L2AdvertisementObject.decode),
-        bgp_advertisements=await read(resources.BGP_ADVERTISEMENTS, BgpAdvertisementObject.decode),
-        peers=await read(resources.BGP_PEERS, BgpPeerObject.decode),
-        profiles=await read(resources.BFD_PROFILES, BfdProfileObject.decode),
-        communities=await read(resources.COMMUNITIES, CommunityObject.decode),
-        nodes=await read(resources.NODES, Node.decode),
-    )
+    configuration = ConfigObjects.of({kind: await read(kind, decode) for kind, decode in DECODERS.items()})
     decoded = await read(resources.DEPLOYMENTS, decode_workload)
     decoded += await read(resources.DAEMON_SETS, decode_workload)
     # Other programs' workloads are None.  Of several with one component, the shortest name is MetalLB's own,
@@ -120,9 +104,7 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
         namespace=namespace,
         configuration=configuration,
         services={each.key: each for each in await read(resources.SERVICES, Service.decode, where=None)},
-        namespace_labels={
-            each.name: each.labels for each in await read(resources.NAMESPACES, Namespace.decode)
-        },
+        namespace_labels={each.name: each.labels for each in configuration.namespaces},
         workloads=workloads,
         peers_crd=await _read_peers_crd(api),
         surroundings=await read_surroundings(api, namespace),

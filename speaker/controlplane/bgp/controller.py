@@ -120,8 +120,6 @@ class BgpController:
         self._conflict_faults: tuple[Fault, ...] = ()
         """Conflicts between BGPAdvertisements that appear only when a Service matches several of them."""
         self._reported_faults: frozenset[Fault] = frozenset()
-        self._drain_fault = ""
-        """The error in this node's drain annotation that was logged last."""
         self._knows_passwords = False
         """True if it is known which Secrets have the passwords of this node's peers."""
         self._substitute_nodes: frozenset[str] = frozenset()
@@ -179,10 +177,6 @@ class BgpController:
         active = self._config.active
         if self._native is not None and active and (before is None or active.peers != before.peers):
             self._report_unsupported()
-        if node.drain_fault != self._drain_fault:
-            self._drain_fault = node.drain_fault
-            if node.drain_fault:
-                log.warning("drain_not_understood", why=node.drain_fault)
 
     def replan(self, view: ClusterView) -> None:
         """Plan the routes for the present state of the cluster, and pass them to the backend."""

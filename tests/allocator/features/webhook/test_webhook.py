@@ -25,8 +25,9 @@ from cryptography.hazmat.primitives import serialization
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from allocator.config.validation import DECODERS
 from allocator.features.webhook import app
-from allocator.features.webhook.admission import DECODERS, DISABLE_MP, RULES, review
+from allocator.features.webhook.admission import DISABLE_MP, RULES, review
 from allocator.features.webhook.app import Webhook
 from allocator.features.webhook.certificates import AUTHORITY_LIFETIME, LIFETIME, LOOKAHEAD, renew
 from allocator.features.webhook.certificates_io import CA, CA_KEY, CERTIFICATE, KEY, Outcome, Task

@@ -9,12 +9,11 @@ from typing import get_args
 
 import pytest
 
+from allocator.config import validation
 from allocator.config.validation import ConfigObjects, validate
-from allocator.features.webhook.admission import DECODERS as ADMISSION_DECODERS
 from crier.kube.model import annotations as table
 from crier.kube.model.annotations import BY_KIND, BY_LOWER_CASE, ON_ANY_KIND, Kind, read_value
 from crier.kube.model.errors import CONFIGURATION_ERROR, LIKELY_MISTAKE
-from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service
@@ -31,22 +30,8 @@ SPECS = {
     "IPAddressPool": {"addresses": ["192.0.2.0/28"]},
     "BGPPeer": {"myASN": 1, "peerASN": 2, "peerAddress": "192.0.2.254"},
 }
-DECODERS = {
-    **{resource.kind: decode for resource, decode in ADMISSION_DECODERS.items()},
-    "Service": Service.decode,
-    "Namespace": Namespace.decode,
-}
-FIELDS = {
-    "IPAddressPool": "pools",
-    "L2Advertisement": "l2_advertisements",
-    "BGPAdvertisement": "bgp_advertisements",
-    "BGPPeer": "peers",
-    "BFDProfile": "profiles",
-    "Community": "communities",
-    "Node": "nodes",
-    "Namespace": "namespaces",
-}
-"""The field of `ConfigObjects` for each kind."""
+RESOURCES = {resource.kind: resource for resource in validation.DECODERS}
+DECODERS = {"Service": Service.decode} | {kind: validation.DECODERS[each] for kind, each in RESOURCES.items()}
 CORE_KINDS = ("Service", "Node", "Namespace")
 CUSTOM_KINDS = [kind for kind in KINDS if kind not in CORE_KINDS]
 
@@ -104,7 +89,7 @@ def test_a_value_is_read_or_gets_a_warning(declare, kind, text, value):
     if kind == "Service":
         assert len(explain_useless_annotations(source)) == is_invalid
     else:
-        findings = validate(ConfigObjects(**{FIELDS[kind]: (source,)}), PoolIndex(()))
+        findings = validate(ConfigObjects.of({RESOURCES[kind]: [source]}), PoolIndex(()))
         found = [(each.resource.kind, each.name, each.reason) for each in findings]
         assert found == [(kind, "a", LIKELY_MISTAKE)] * is_invalid
 
@@ -114,7 +99,7 @@ def test_speakers_refuse_a_wrong_value_until_it_is_corrected(declare, kind):
     declare(kind, "if_invalid=CONFIGURATION_ERROR")
     layer2, bgp = ActiveConfig(), ActiveBgpConfig()
     for text, is_refused in (("true", False), ("no", True), ("false", False)):
-        objects = ConfigObjects(**{FIELDS[kind]: (decode(kind, text),)})
+        objects = ConfigObjects.of({RESOURCES[kind]: [decode(kind, text)]})
         layer2.update(objects.pools, objects.l2_advertisements, (), ())
         of_bgp = BgpObjects(objects.peers, objects.bgp_advertisements, objects.profiles, objects.communities)
         bgp.update(of_bgp, (), Node(name="node-1"))

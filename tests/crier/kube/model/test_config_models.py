@@ -180,10 +180,6 @@ def test_all_fields_of_a_pool() -> None:
             ['overlaps with already defined CIDR "192.0.2.128/25" in pool "a"'],
         ),
         (
-            [pool_object("p", "192.0.2.0/24"), pool_object("p", "198.51.100.0/24")],
-            ["duplicate definition of pool 'p'"],
-        ),
-        (
             # Every fault of every pool, not only the first.
             [
                 pool_object("a", "nonsense"),

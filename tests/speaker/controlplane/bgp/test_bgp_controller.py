@@ -319,7 +319,7 @@ async def test_a_service_gets_its_event_when_a_session_carries_its_route(cluster
         await until(lambda: bgp.has_peers(Node(name="iris1")) is False)
 
 
-async def test_echo_mode_and_an_invalid_drain_are_reported_once(cluster, routed, caplog):
+async def test_echo_mode_is_reported_once_while_the_node_changes(cluster, routed):
     for name, has_echo in (("echo", True), ("plain", False)):  # the native backend has no echo mode
         await cluster.make(resources.BFD_PROFILES, name, SPACE, spec={"echoMode": has_echo})
         await cluster.make(resources.BGP_PEERS, name, SPACE, spec=peer_spec(bfdProfile=name, vrf=name))
@@ -328,7 +328,6 @@ async def test_echo_mode_and_an_invalid_drain_are_reported_once(cluster, routed,
             annotations = {DRAIN_ANNOTATION: drain}
             await cluster.api.patch(resources.NODES, "iris1", {"metadata": {"annotations": annotations}})
             await cluster.rest()
-        assert caplog.messages.count("drain_not_understood") == 1
         assert [(name, count) for name, _, count in await list_events(cluster)] == [("echo", 1)]
         (event,) = await cluster.list_objects(resources.EVENTS, SPACE)
         profile = await cluster.get_object(resources.BFD_PROFILES, "echo", SPACE)
