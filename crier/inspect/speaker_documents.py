@@ -506,9 +506,7 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     view `own` has only those with externalTrafficPolicy Local whose pods are on this node.
     """
     mistakes: tuple[Mistake, ...] | None = None
-    """The first few mistakes in the configuration, except those in pools and L2Advertisements; None if the
-    speaker is older.
-    """
+    """The first few mistakes in the configuration; None if the speaker is older."""
     keeping: KeepingStatus = KeepingStatus()
     egress: EgressStatus = EgressStatus()
     gateways: tuple[GatewayStatus, ...] = ()
