@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from crier.diagnosis.admission import Admissions, name_policies
 from crier.diagnosis.checks.survey import Survey, check
@@ -23,7 +23,9 @@ from crier.diagnosis.obstacles import Fix
 from crier.inspect.surroundings import WEBHOOKS
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.advertisement import read_l2_advertisements
-from crier.kube.model.annotations import LOAD_BALANCER_IPS, PREFIX
+from crier.kube.model.annotations import LOAD_BALANCER_IPS, PREFIX, find_invalid_values
+from crier.kube.model.errors import LIKELY_MISTAKE
+from crier.kube.model.wire import SpecObject
 from crier.ops.remedies import (
     DOCTOR_COMMAND,
     Remedy,
@@ -165,8 +167,9 @@ def webhooks(survey: Survey) -> Iterator[Finding]:
 
 @check("annotations", ok="every annotation for the load balancer is known", needs=["annotations"])
 def annotations_(survey: Survey) -> Iterator[Finding]:
-    """Report annotations of Services that have no effect, and invalid drain annotations of nodes."""
+    """Report annotations that have no effect, and invalid drain annotations of nodes."""
     yield from merge_findings("Service", _find_useless_annotations(survey))
+    yield from _find_wrong_values(survey)
     for name, node in sorted(survey.cluster.nodes.items()):
         # `crier drain` lists a node's drained addresses in an annotation.  This is its parse error.
         if node.drain_fault:
@@ -195,6 +198,20 @@ def external_ips(survey: Survey) -> Iterator[Finding]:
             words = f"if nothing else routes it here, add it to a pool, and request it with {request}"
             remedy = Remedy(words, edit_service(key))
             yield Finding("hint", text, remedy, make_subjects("Service", key), grade="follows", about=key)
+
+
+def _find_wrong_values(survey: Survey) -> Iterator[Finding]:
+    """Yield the wrong annotation values of custom resources, except those that make one invalid."""
+    cluster = survey.cluster
+    advertisements = *cluster.l2_advertisements, *cluster.bgp_advertisements
+    sources: list[SpecObject[Any]] = [*cluster.pools.values(), *cluster.peers, *advertisements]
+    for source in sources:
+        remedy = survey.advise_editing(source.kind.lower(), source.name, "correct the annotation")
+        for invalid in find_invalid_values(source.annotations, source.kind):
+            if invalid.reason == LIKELY_MISTAKE:
+                yield Finding(
+                    "warning", str(invalid), remedy, grade="follows", about=f"{source.kind} {source.name}"
+                )
 
 
 def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:

@@ -16,6 +16,7 @@ from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import CONNECTION_REFUSED, Connection, KeepingStatus, KernelRoute
 from crier.kube.model.service import ServicePort
 from crier.net import tcp_check
+from crier_cli.common.command import Command
 from crier_cli.why import local_probes, speaker_probes
 from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import WEB, with_host, with_service_ports
@@ -61,7 +62,7 @@ async def test_only_the_flag_completes_a_connection_and_only_one_to_a_main_port(
     monkeypatch.setattr(tcp_check, "is_fin_acknowledged", close := AsyncMock(return_value=True))
     monkeypatch.setattr(local_probes, "find_location", lambda *_: ClientLocation("192.0.2.2"))
     options = SimpleNamespace(lan=None, no_client_test=False, reach_application=has_flag)
-    command = SimpleNamespace(options=options, api=SimpleNamespace(transport=SimpleNamespace(host="")))
+    command = Command(options, SimpleNamespace(transport=SimpleNamespace(host="")), None, None)
     state = serving(*RANGE, 21)
     (probe,) = await local_probes.probe_from_this_machine(command, state, state.services[KEY])
     full = [call for call in connect.await_args_list if not (is_linux and call.kwargs["half_open"])]

@@ -53,9 +53,9 @@ def why(state, local=(), **more):
     return result
 
 
-def unannounced(fix, *, is_annotated=True):
+def unannounced(fix, value="false"):
     """Return a cluster in which no advertisement selects the pool.  Without a `fix`, it has no speakers."""
-    annotations = {"crier.dev/alert-unannounced": "false"} if is_annotated else {}
+    annotations = {"crier.dev/alert-unannounced": value} if value else {}
     metadata = {"name": "default", "namespace": HEALTHY.namespace, "annotations": annotations}
     pool = {"metadata": metadata, "spec": {"addresses": [POOL]}}
     state = replace(
@@ -83,7 +83,12 @@ def test_an_address_that_another_program_announces_is_no_fault_and_not_checked(f
 
 @pytest.mark.parametrize("fix", [Fix.ADVERTISE, None])
 def test_without_the_annotation_an_unannounced_address_is_a_fault(fix):
-    assert why(unannounced(fix, is_annotated=False)).verdict == "broken"
+    assert why(unannounced(fix, value="")).verdict == "broken"
+
+
+def test_a_wrong_value_of_the_annotation_is_named():
+    fault, warning = overview(unannounced(Fix.ADVERTISE, value="no")).problems
+    assert (fault.severity, warning.about, warning.check) == ("error", "IPAddressPool default", "annotations")
 
 
 def test_the_annotation_hides_no_other_fault():
