@@ -1,8 +1,8 @@
 """Finds the subcommand in the arguments of `crier`, and runs it.
 
-Each subcommand has a line in `common/subcommands.py`, and a `main(argv) -> int` in its module or in the
-`command.py` of its folder.  Only the subcommand that runs is imported, so it may need packages that another
-installation does not have.
+Each subcommand has a line in `subcommands.py`, and its flags in `parsers.py`.  Its module, or `command.py` in
+its folder, has a `main(argv) -> int`.  Only the subcommand that runs is imported, so it may need packages
+that another installation does not have.
 """
 
 from __future__ import annotations

@@ -101,6 +101,10 @@ class Verifier:
 
     async def _run(self, stage: Stage, cluster: ClusterState) -> None:
         options = self.command.options
+        if not (cluster.speakers or cluster.needs_speakers):
+            text = "nothing was tested: other programs announce all pools, and the test needs speakers"
+            self.checks.append(step_finding(StepName.SPEAKERS, "skipped", text))
+            return
         self.checks += findings.check_speakers(cluster)
         targets, checks = objects.choose_targets(cluster, options.pool)
         self.checks += checks

@@ -118,6 +118,8 @@ def check_announcement(vip: CheckedVip, explanation: Explanation) -> Finding:
         return step_finding(
             StepName.ANNOUNCEMENT, "error", text, explanation.fix, grade=explanation.grade or "possible"
         )
+    if note := next((each.note for each in explanation.vips if each.is_announced_elsewhere), ""):
+        return step_finding(StepName.ANNOUNCEMENT, "skipped", f"{vip}: {note}")
     if is_in_layer2(explanation):
         return step_finding(StepName.ANNOUNCEMENT, "ok", f"{vip}: {explanation.owner} answers")
     return step_finding(StepName.ANNOUNCEMENT, "ok", f"{vip}: announced by BGP only")

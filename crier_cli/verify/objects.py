@@ -84,10 +84,6 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
             way_out = "to test its LAN, add a small pool there with autoAssign: false, and advertise it"
             checks.append(step_finding(StepName.POOLS, "skipped", f"{text}; {way_out}"))
             continue
-        if cluster.may_be_announced_elsewhere(each.name) and not only:
-            text = f"pool {each.name} is not tested: its annotation says that another program announces it"
-            checks.append(step_finding(StepName.POOLS, "skipped", text))
-            continue
         families = sorted(f"IPv{version}" for version in each.versions)
         targets += [Target(each.name, family) for family in families]
     if len(targets) > MAX_TARGETS:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,13 +18,17 @@ from crier.inspect.cluster import Controller
 from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import NO_ROUTE, Connection, FailedTest, HinderedServices
+from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import ServicePort
 from crier_cli.common.cluster import has_missing_data
-from crier_cli.common.command import build_document
+from crier_cli.common.command import CliError, build_document
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Output, Styled
-from crier_cli.verify.objects import choose_targets
+from crier_cli.drill.plan import make_plan
+from crier_cli.verify.command import Verifier
+from crier_cli.verify.findings import CheckedVip, check_announcement
+from crier_cli.verify.objects import Target
 from crier_cli.why.command import explain
 from lab.faults.agreement import find_contradictions
 from tests.crier.diagnosis.builders import MAC, WEB, with_dead_node, with_host, with_service_ports
@@ -77,13 +82,22 @@ def test_an_address_that_another_program_announces_is_no_fault_and_not_checked(f
     result = why(state, from_here(3, answer=Answer(WEB, (MAC,), nodes=("",))))
     assert (result.verdict, result.exit_status, result.remedy) == ("works", Exit.OK, "")
     assert [each.state for each in result.steps if each.step in ("answer", "layer 2", "lan")] == ["skipped"]
-    targets, (skipped,) = choose_targets(state, ())
-    assert (targets, skipped.state) == ([], "skipped")
+    assert check_announcement(CheckedVip(Target("default", "IPv4"), WEB, 0), result).state == "skipped"
 
 
 @pytest.mark.parametrize("fix", [Fix.ADVERTISE, None])
 def test_without_the_annotation_an_unannounced_address_is_a_fault(fix):
     assert why(unannounced(fix, value="")).verdict == "broken"
+
+
+async def test_verify_and_drill_do_not_ask_for_a_second_announcer():
+    verifier = Verifier(SimpleNamespace(options=None))
+    await verifier._run(None, unannounced(None))
+    assert [each.state for each in verifier.checks] == ["skipped"]
+    state = unannounced(Fix.ADVERTISE)
+    service = replace(state.services[KEY], annotations={ALLOCATED_FROM: "default"})
+    with pytest.raises(CliError, match="another program announces"):
+        make_plan(state, service, (), power_off=False)
 
 
 def test_a_wrong_value_of_the_annotation_is_named():
