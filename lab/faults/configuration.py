@@ -327,7 +327,7 @@ FAULTS: Final = (
     Fault(
         name="wrong-target-port",
         description="the Service's targetPort is not that of its pods",
-        cause=r"the address reaches node-\d, but pods .* do not answer there: Connection refused",
+        cause=r"the address reaches node-\d, but pods .* do not answer it \(Connection refused",
         remedy=r"compare its targetPort with the port of its pods.*: kubectl",
         inject=(send_to_port("web", 8081),),
         repair=(restore("endpoints/web-ipv4"),),
@@ -336,7 +336,7 @@ FAULTS: Final = (
     Fault(
         name="wrong-udp-port",
         description="the same for a UDP Service",
-        cause=r"the address reaches node-\d, but pods .* do not answer there: Connection refused",
+        cause=r"the address reaches node-\d, but pods .* do not answer it \(Connection refused",
         remedy=r"compare its targetPort with the port of its pods.*: kubectl",
         why_flags=("--reach-application",),
         inject=(send_to_port("voice", 8081),),

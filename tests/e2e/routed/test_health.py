@@ -116,7 +116,7 @@ def test_bfd_that_never_comes_up_is_reported(stage: Stage) -> None:
     stage.make("BGPAdvertisement", "ad")
     stage.service("web", WEB)
     stage.hops(stage.frr, WEB, stage.addresses)
-    wait_until(lambda: "BFD is Down: no BFD packet has arrived from" in problems(stage))
+    wait_until(lambda: "BFD is Down; no BFD packet has arrived from" in problems(stage))
     assert "only one side has multihop" in problems(stage)
     ((state, advice),) = findings(stage, "bfd")
     assert state == "warn"
