@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
+import threading
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
@@ -42,12 +43,26 @@ SHARED_MODULES: Final = (
 """Both planes need these modules, and all that they import."""
 
 
-def _load_features(settings: Settings) -> list[GuardedFeature]:
-    """Create the data plane's part of each configured feature."""
+def _load_features_and_shared_modules(settings: Settings) -> list[GuardedFeature]:
+    """Load the data plane's part of each configured feature, and meanwhile import `SHARED_MODULES`.
+
+    The kernel verifies a BPF program for longer than these imports take, and can do that on another core.
+    """
     configured = (each for each in FEATURES if each.dataplane and each.is_configured(Situation(settings)))
-    return [
+    features = [
         GuardedFeature(entry.name, partial(import_class, entry.dataplane), settings) for entry in configured
     ]
+
+    def load_features() -> None:
+        for feature in features:
+            feature.load()
+
+    loading = threading.Thread(target=load_features)
+    loading.start()
+    for name in SHARED_MODULES:
+        import_module(name)
+    loading.join()  # the thread has its own capabilities, and must not run during the fork
+    return features
 
 
 def _run_controlplane() -> None:
@@ -57,13 +72,11 @@ def _run_controlplane() -> None:
 
 
 def _start_first_controlplane(settings: Settings, start: Callable[[], ChildProcess]) -> ChildProcess | None:
-    """Import the shared modules, and fork the first control plane.
+    """Fork the first control plane.
 
     A test may set `controlplane_command`, which `start` then runs instead.  Return None if the control plane
     cannot start.  The data plane then tries again, and logs the reason.
     """
-    for name in SHARED_MODULES:
-        import_module(name)
     try:
         return start() if settings.controlplane_command else child_process.fork(_run_controlplane)
     except OSError:
@@ -86,7 +99,7 @@ def main() -> None:
     # Tune glibc's malloc to save memory, before any thread starts.
     heap.limit_growth()
     early_port.listen(PROBES_HOST, settings.health_port)
-    features = _load_features(settings)
+    features = _load_features_and_shared_modules(settings)
     capabilities.drop(Capability.PERFMON)  # only loading a feature's BPF program needs it
     command = settings.controlplane_command or (sys.executable, "-m", "speaker.controlplane", *sys.argv[1:])
     # The control plane inherits these, for example to write the maps of a BPF program.

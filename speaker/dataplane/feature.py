@@ -19,8 +19,11 @@ class DataPlaneFeature:
     def __init__(self, settings: Settings) -> None:
         """Prepare the feature.  This runs at the speaker's start, before the process drops capabilities."""
 
-    def list_descriptors(self) -> Sequence[int]:
-        """Return the file descriptors that each control plane must inherit."""
+    def load(self) -> Sequence[int]:
+        """Do the slow part of the start, and return the descriptors that each control plane must inherit.
+
+        This runs in a thread while the speaker imports its modules, so it must import none itself.
+        """
         return ()
 
     def handle_nodes_lost(self, nodes: Collection[str]) -> None:
@@ -38,11 +41,14 @@ class GuardedFeature:
         self.boundary = Boundary(f"{name} in the data plane", fallback, report=lambda _: None)
         self.descriptors: Sequence[int] = ()
         self._feature = DataPlaneFeature(settings)
-        environment = dict(os.environ)
         with self.boundary.contain():
             if feature_class := import_class():
                 self._feature = feature_class(settings)
-            self.descriptors = self._feature.list_descriptors()
+
+    def load(self) -> None:
+        environment = dict(os.environ)
+        with self.boundary.contain():
+            self.descriptors = self._feature.load()
         if self.boundary.failed:  # the control plane must not hear of descriptors that it does not inherit
             for variable in os.environ.keys() - environment.keys():
                 del os.environ[variable]

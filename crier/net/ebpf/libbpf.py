@@ -82,7 +82,10 @@ class Verified(NamedTuple):
 @functools.cache
 def _open_library() -> ctypes.CDLL:
     try:
-        library = ctypes.CDLL(LIBRARY, use_errno=True)
+        # PyDLL keeps the GIL during a call.  Beside a busy thread, each of the many short calls would wait
+        # milliseconds to get it back.  Only the verification takes long.
+        library = ctypes.PyDLL(LIBRARY, use_errno=True)
+        library.bpf_object__load = ctypes.CDLL(LIBRARY).bpf_object__load  # type: ignore[attr-defined]
     except OSError:
         raise NoLibrary(errno.ELIBACC, f"{LIBRARY} is missing") from None
     for name, (result, arguments) in _FUNCTIONS.items():

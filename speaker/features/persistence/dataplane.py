@@ -40,16 +40,16 @@ class BpfProgramHolder(DataPlaneFeature):
             from speaker.features.persistence.kernel import leftovers  # it needs nftables, which takes memory
 
             leftovers.remove_all(Installation.of(settings))
-        # This stores the descriptors, or the reason why loading has failed, in an environment variable.
-        loader.load_for_children(settings)
-        self._descriptors = loader.list_inherited(os.environ)
+        self._settings = settings
         self._lost: Map | None = None
         """The BPF map of nodes that have just failed; None without a program."""
+
+    def load(self) -> Sequence[int]:
+        # This stores the descriptors, or the reason why loading has failed, in an environment variable.
+        loader.load_for_children(self._settings)
         with suppress(loader.NotLoaded, OSError):
             self._lost = Map(loader.read_inherited_descriptors(os.environ).maps["lost"])
-
-    def list_descriptors(self) -> Sequence[int]:
-        return self._descriptors
+        return loader.list_inherited(os.environ)
 
     def handle_nodes_lost(self, nodes: Collection[str]) -> None:
         if self._lost is not None:

@@ -164,6 +164,7 @@ async def test_the_control_plane_reports_a_bug_in_the_data_plane_s_part(cluster,
     monkeypatch.setattr(loader, "load_for_children", MagicMock())
     plant_bug(monkeypatch, feature_list.import_class(entry.dataplane), point)
     feature = GuardedFeature(entry.name, lambda: feature_list.import_class(entry.dataplane), settings())
+    feature.load()
     feature.handle_nodes_lost(["iris2"])
     async with after_each_input(cluster) as speaker:
         await speaker.dataplane.send(DataPlaneHealth(0, 0, 0, 0, 0, failures=(feature.boundary.failure,)))

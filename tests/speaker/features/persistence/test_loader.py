@@ -9,6 +9,7 @@ over the nodes, and alone uses the maps "clients", "shares" and "sharing".
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import subprocess
@@ -27,9 +28,11 @@ from speaker.features.persistence.kernel.program import PersistenceProgram
 from speaker.ipc.messages import LanLink
 from tests.speaker.features.persistence.bpffs import open_bpffs
 from tests.speaker.features.persistence.programs import NO_BPFFS, SMALL, LoadedProgram
+from tests.tools.waiting import PATIENCE
 
 LINK = LanLink(1, "lo", bytes(6))
 ROOT = Path(__file__).parents[4]
+KEEPS_GIL = ctypes._FUNCFLAG_PYTHONAPI
 # Runs the speaker's start, and prints the result of the load, and the effective and the permitted
 # capabilities of the data plane (`own`), the control plane (`fork`) and a new process (`child`).
 PREPARE = """
@@ -62,9 +65,25 @@ __main__.early_port.listen = lambda *_: None
 speaker.dataplane.main = types.SimpleNamespace(run=report)
 __main__.main()
 """
+# Lets the load wait until the main thread imports trio, and fail if it imports a module itself.
+WATCH_IMPORTS = f"""
+import sys, threading
+from speaker.features.persistence.kernel import loader
+
+is_importing, load = threading.Event(), loader.load_for_children
+
+def watch_imports(event, arguments):
+    if event == "import" and not arguments[0].startswith("encodings."):  # a codec imports nothing itself
+        assert threading.current_thread() is threading.main_thread(), arguments[0]
+        if arguments[0].startswith("trio"):
+            is_importing.set()
+
+sys.addaudithook(watch_imports)
+loader.load_for_children = lambda settings: is_importing.wait({PATIENCE}) and load(settings)
+"""
 
 
-def prepare(directory, *capabilities):
+def prepare(directory, *capabilities, prelude=""):
     """Do what the speaker's first process does, in a container with these capabilities."""
     pod = [
         "setpriv",
@@ -74,7 +93,7 @@ def prepare(directory, *capabilities):
     ]
     flags = ["--node-name=a", "--pod-name=a", "--namespace=a", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b"]
     flags += [f"--state-dir={directory}", f"--bpffs-dir={directory}"]
-    return json.loads(subprocess.check_output([*pod, sys.executable, "-c", PREPARE, *flags]))
+    return json.loads(subprocess.check_output([*pod, sys.executable, "-c", prelude + PREPARE, *flags]))
 
 
 @pytest.mark.root
@@ -84,6 +103,19 @@ def test_perfmon_is_dropped_after_the_load_and_only_the_control_plane_uses_the_o
     assert found["own"] == [[], ["NET_ADMIN", "BPF"]]  # still permitted, for a restarted control plane
     assert found["fork"] == found["child"] == [["NET_ADMIN", "BPF"]] * 2
     assert list(tmp_path.iterdir()) == [], "it is no bpffs"  # so nothing is pinned, or left behind
+
+
+@pytest.mark.root
+def test_the_program_is_loaded_while_the_shared_modules_are_imported(tmp_path):
+    found = prepare(tmp_path, "bpf", "net_admin", "perfmon", prelude=WATCH_IMPORTS)
+    assert "connections" in found["result"][0]
+
+
+@pytest.mark.root
+def test_only_the_verification_lets_other_threads_run():
+    library = libbpf._open_library()
+    releasing = [name for name in libbpf._FUNCTIONS if not getattr(library, name)._flags_ & KEEPS_GIL]
+    assert releasing == ["bpf_object__load"]
 
 
 @pytest.mark.parametrize(
