@@ -61,6 +61,7 @@ from speaker.dataplane.ownership.effects import (
     StopResponding,
 )
 from speaker.dataplane.ownership.messages import BadPeerMessage
+from speaker.dataplane.ownership.timers import NEVER
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.kernel_pings import KernelPings
 from speaker.dataplane.peers.mac_table import MacTable
@@ -147,7 +148,8 @@ class DataPlane:
         self._on_responding = on_responding or (lambda *_: None)
         self._decoder = DesiredStateDecoder(settings.node_name)
         self._wakeup = PreciseWakeup()
-        """Wakes up `run_timers`, because a deadline may have changed."""
+        """Wakes up `run_timers`, because the core may have an earlier deadline than `_tick_at`."""
+        self._tick_at = NEVER
         self._performed = Wakeup()
         """Wakes up `leave` after each input of the core."""
 
@@ -295,22 +297,23 @@ class DataPlane:
     # --------------------------------------------------------------------------------------- effects
 
     def _perform(self, effects: Effects) -> None:
-        self._wake_tasks()
         for effect in effects:
             self._perform_one(effect)
+        self._wake_tasks()
 
     async def _perform_in_batches(self, effects: Effects) -> None:
         """Perform the effects, and let other tasks run at each checkpoint among them."""
-        self._wake_tasks()
         for effect in effects:
             if effect is Command.CHECKPOINT:
-                await trio.lowlevel.checkpoint()
                 self._wake_tasks()
+                await trio.lowlevel.checkpoint()
             else:
                 self._perform_one(effect)
+        self._wake_tasks()
 
     def _wake_tasks(self) -> None:
-        self._wakeup.set()
+        if self.core.next_deadline() < self._tick_at:
+            self._wakeup.set()
         self._performed.set()
 
     def _perform_one(self, effect: Effect) -> None:
@@ -420,7 +423,8 @@ class DataPlane:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._wakeup.run)
                 while True:
-                    await self._wakeup.wait(self.core.next_deadline())
+                    self._tick_at = self.core.next_deadline()
+                    await self._wakeup.wait(self._tick_at)
                     for effect in self.core.tick(trio.current_time()):
                         if isinstance(effect, CheckPort):
                             nursery.start_soon(self._check_port, effect)

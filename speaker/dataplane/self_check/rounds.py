@@ -72,6 +72,8 @@ class SelfChecks:
         """The addresses of the last call of `check_vips_that_nodes_list_as_own`."""
         self._owners: dict[str, str | None] = {}
         """The owner of each VIP at the last round."""
+        self._decision_count = 0
+        """`Ownership.decision_count` at that time.  No owner changes without a decision."""
         self._asked_at: dict[tuple[str, bool], float] = {}
         """The time of each recent query, by its responder and by whether the VIP is an IPv6 address."""
         self._silent_on_lan: set[str] = set()
@@ -208,9 +210,10 @@ class SelfChecks:
 
     def _check_moved(self, now: float) -> None:
         """Check soon who responds for VIPs that are new or have moved, unless there are many."""
-        addresses = self._ownership.addresses()
-        if len(addresses) > MAX_VIPS_FOR_MOVE_CHECKS:
+        addresses, decision_count = self._ownership.addresses(), self._ownership.decision_count
+        if len(addresses) > MAX_VIPS_FOR_MOVE_CHECKS or decision_count == self._decision_count:
             return
+        self._decision_count = decision_count
         vips = {address: self._ownership.vip_state(address) for address in addresses}
         owners = {address: vip.owner for address, vip in vips.items() if vip is not None}
         moved = [address for address, owner in owners.items() if owner and self._owners.get(address) != owner]

@@ -12,6 +12,7 @@ import math
 from dataclasses import replace
 from ipaddress import ip_address
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -22,6 +23,7 @@ from speaker.dataplane import dataplane, main
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Excluded, Subnet
+from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata
@@ -32,6 +34,7 @@ from speaker.ipc.messages import AskLan, ConnectionRules, DesiredState, KubeProx
 from speaker.node_shutdown import RebootCheck
 from tests.speaker.ownership_helpers import VIP
 from tests.tools.virtual import on_virtual_clock
+from tests.tools.wakeups import record_steps
 
 pytestmark = on_virtual_clock
 
@@ -166,6 +169,22 @@ async def test_a_speaker_responds_only_when_its_bpf_program_is_ready(plane) -> N
     assert not plane.ownership.has_joined
     await plane.handle(ConnectionRules(ready=True, keeps=True, spreads=False))
     assert plane.ownership.has_joined
+
+
+async def test_a_frame_that_changes_no_deadline_does_not_wake_the_timers(plane) -> None:
+    plane.gossip.report_list_of_members()
+    await trio.sleep(1.0)
+    plane._on_vip_used(ip_address(VIP).packed, MAC, Use.ANSWERED)
+    assert not await record_steps(0.0001)
+
+
+async def test_the_self_checks_look_for_moved_vips_only_after_a_decision(plane) -> None:
+    plane.gossip.report_list_of_members()
+    await trio.sleep(30.0)
+    plane.ownership.vip_state = read_vip = Mock(wraps=plane.ownership.vip_state)
+    steps = await record_steps(30.0)  # the next regular request is an hour away
+    assert steps, "there were rounds"
+    read_vip.assert_not_called()
 
 
 async def test_a_vip_gets_an_arp_request_at_once_if_a_user_asks_who_responds(plane) -> None:
