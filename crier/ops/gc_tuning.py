@@ -14,6 +14,8 @@ from typing import Final
 
 import trio
 
+from crier.ops.pacing import sleep_until_tick
+
 SLOW_COLLECTION: Final = 0.005
 """A run of the garbage collector that takes longer counts as slow, in seconds of processor time. With 30,000
 objects a run takes about this long."""
@@ -64,7 +66,7 @@ async def collect_regularly(interval: float) -> None:
     """
     count_at, frozen_limit = trio.current_time() + FROZEN_CHECK_INTERVAL, math.inf
     while True:
-        await trio.sleep(interval)
+        await sleep_until_tick(interval)
         # The count is 0 if the automatic collector has moved nothing into the oldest generation since the
         # last full collection.
         if gc.get_count()[2] or not gc.isenabled():

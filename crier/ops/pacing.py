@@ -27,6 +27,19 @@ def backoff_seconds(failures: int, rng: random.Random | None = None) -> float:
     return limit * (0.5 + (random.random() if rng is None else rng.random()) / 2)
 
 
+def next_tick(now: float, interval: float) -> float:
+    """Return the next multiple of `interval`, which is at most one interval away.
+
+    Timers that wait for such times share their wake-ups, which cost an idle process more than their work.
+    Use multiples of 0.25 s as intervals: others rarely coincide, and have rounding errors.
+    """
+    return (now // interval + 1) * interval
+
+
+async def sleep_until_tick(interval: float) -> None:
+    await trio.sleep_until(next_tick(trio.current_time(), interval))
+
+
 MAX_PAUSE: Final = 0.1
 """Longest pause of `sleep_as_long_as_worked`, in seconds."""
 

@@ -18,6 +18,7 @@ from crier.inspect.speaker_documents import KubeProxyStatus
 from crier.net.kube_proxy import HEALTH_PORT, MAX_METRICS, State, fetch_metrics, get_from_loopback
 from crier.ops.clock import unix_time
 from crier.ops.hold_down import HoldDown
+from crier.ops.pacing import next_tick
 from speaker.controlplane.status import events
 from speaker.controlplane.status.events import Event
 from speaker.ipc.messages import KubeProxyState
@@ -88,7 +89,8 @@ class KubeProxyWatch:
         while True:
             await self.check()
             is_urgent = balances or self._awaits_sync or 0 < self._bad_results < self._failure_threshold
-            await trio.sleep(CHECK_INTERVAL if is_urgent else IDLE_INTERVAL)
+            now = trio.current_time()
+            await trio.sleep_until(now + CHECK_INTERVAL if is_urgent else next_tick(now, IDLE_INTERVAL))
 
     async def check(self) -> None:
         """Run one health check, and report a changed result."""

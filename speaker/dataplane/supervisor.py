@@ -27,7 +27,7 @@ from typing import Final
 import trio
 
 from crier.ops import logs
-from crier.ops.pacing import sleep_as_long_as_worked
+from crier.ops.pacing import next_tick, sleep_as_long_as_worked
 from crier.ops.system_calls import pidfd_open
 from speaker.dataplane.child_process import ChildProcess, Process
 from speaker.dataplane.reports.outbox import Outbox
@@ -52,7 +52,7 @@ HANG_TIMEOUT: Final = 25.0
 """A control plane that has read no message for this time in seconds is restarted.  After 30 s the kubelet
 would restart the whole Pod, including the data plane."""
 
-_CHECK_INTERVAL: Final = 2.3
+_CHECK_INTERVAL: Final = 2.25
 """Seconds between two checks for a hang.  The data plane sends a health report every 2 s.  With 2 s, each
 check could happen just after a report was written, and never find the socket empty."""
 
@@ -225,14 +225,14 @@ async def _wait_until_hung(sock: socket.socket, start_has_advanced: Callable[[],
     """
     waiting, since = 0, trio.current_time()
     while True:
-        await trio.sleep(_CHECK_INTERVAL)
+        await trio.sleep_until(min(next_tick(trio.current_time(), _CHECK_INTERVAL), since + HANG_TIMEOUT))
         # TIOCOUTQ: the amount of sent data that the control plane has not read yet.
         (now_waiting,) = struct.unpack("i", fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)))
         # Fewer bytes than before, or none: the control plane reads.
         if start_has_advanced() or now_waiting == 0 or now_waiting < waiting:
             since = trio.current_time()
         waiting = now_waiting
-        if trio.current_time() - since >= HANG_TIMEOUT:
+        if trio.current_time() >= since + HANG_TIMEOUT:
             return f"read nothing for {HANG_TIMEOUT:g} s"
 
 

@@ -89,7 +89,7 @@ class Tcx:
         self._interface = interface
         self._type = direction.attach_type
 
-    def _query(self) -> tuple[list[int], int]:
+    def query(self) -> tuple[list[int], int]:
         """Return the ids of the programs, and a number that grows with each change."""
         ids = ctypes.create_string_buffer(4 * _MAX_TCX_PROGRAMS)
         # target_ifindex, attach_type, prog_ids, count.  The kernel writes `count` and `revision`.
@@ -101,7 +101,7 @@ class Tcx:
         return list(struct.unpack_from(f"={count}I", ids)), revision
 
     def list_programs(self) -> list[Attached]:
-        return [Attached(each) for each in self._query()[0]]
+        return [Attached(each) for each in self.query()[0]]
 
     def attach(self, program: Program, name: str, *, first: bool = True) -> None:  # noqa: ARG002
         position = _BEFORE if first else _AFTER
@@ -110,7 +110,7 @@ class Tcx:
     def detach(self, attached: Attached) -> None:
         # Without SYS_ADMIN, a program of another process can be named only by its position.  The kernel
         # refuses if the list has changed since the query, so no other program is ever removed.
-        ids, revision = self._query()
+        ids, revision = self.query()
         if attached.id not in ids:
             return
         at = ids.index(attached.id)

@@ -355,8 +355,8 @@ class Layer2Driver:
             await self._gratuitous_due.wait(min(deadline, heartbeat))
             await self._keep_quiet_after_stall()
             began = trio.current_time()
-            self.flush_gratuitous()
-            await sleep_as_long_as_worked(began)
+            if self.flush_gratuitous():
+                await sleep_as_long_as_worked(began)
 
     async def _keep_quiet_after_stall(self) -> None:
         if seconds := self._stalls.find_quiet_time(trio.current_time()):

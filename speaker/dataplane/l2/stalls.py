@@ -9,6 +9,8 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from crier.ops.pacing import next_tick
+
 HEARTBEAT_INTERVAL: Final = 0.25
 """Longest sleep in seconds of a speaker with VIPs.  A shorter stall can go unnoticed."""
 MIN_STALL: Final = 0.1
@@ -26,7 +28,7 @@ class Stalls:
 
     def plan_wakeup(self, now: float, *, has_vips: bool) -> float:
         """Return the time at which to call `find_quiet_time`, and then this method again."""
-        self._wakeup_at = now + HEARTBEAT_INTERVAL if has_vips else inf
+        self._wakeup_at = next_tick(now, HEARTBEAT_INTERVAL) if has_vips else inf
         return self._wakeup_at
 
     def find_quiet_time(self, now: float) -> float:

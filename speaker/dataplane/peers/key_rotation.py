@@ -17,6 +17,7 @@ from typing import Final
 import trio
 
 from crier.ops import logs
+from crier.ops.pacing import sleep_until_tick
 from memberlist import Keyring, metallb_key
 from speaker.dataplane.peers import gossip_config
 
@@ -129,7 +130,7 @@ async def follow_key_file(
     rotation = Rotation(keyring)
     reported = ""
     while True:
-        await trio.sleep(WAIT_INTERVAL if rotation.is_pending else READ_INTERVAL)
+        await sleep_until_tick(WAIT_INTERVAL if rotation.is_pending else READ_INTERVAL)
         secret, problem_text = _read(file)
         if problem_text and problem_text != reported:
             log.warning("gossip_key_unreadable", file=str(file), why=problem_text, keys="as they were")

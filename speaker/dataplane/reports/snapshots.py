@@ -18,6 +18,7 @@ import trio
 
 from crier.net.packets import ip_to_bytes
 from crier.ops.containment import Boundary
+from crier.ops.pacing import sleep_until_tick
 from memberlist import Statistics
 from speaker.dataplane.bfd import Sessions
 from speaker.dataplane.l2.driver import Layer2Driver
@@ -232,7 +233,7 @@ class StatusReports:
     async def run(self) -> None:
         """Report health every two seconds, and counters and query results less often.  Never returns."""
         for number in itertools.count(1):
-            await trio.sleep(HEALTH_INTERVAL)
+            await sleep_until_tick(HEALTH_INTERVAL)
             self.outbox.request_snapshot("health")
             if self._bfd:
                 self.outbox.request_snapshot("bfd")

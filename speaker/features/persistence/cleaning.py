@@ -12,6 +12,7 @@ from typing import Final
 import trio
 
 from crier.ops import logs
+from crier.ops.pacing import sleep_until_tick
 from speaker.features.persistence.kernel.flows import FlowTables
 from speaker.features.persistence.kernel.program import PersistenceProgram
 
@@ -35,6 +36,6 @@ async def sweep_regularly(program: PersistenceProgram, tables: FlowTables) -> No
         except OSError as problem:
             log.warning("flows_not_cleaned", error=problem)
         with trio.move_on_after(SWEEP_INTERVAL):
-            await trio.sleep(CHECK_INTERVAL)
-            while program.read_counters().added - added < tables.flows_between_sweeps:  # noqa: ASYNC110
-                await trio.sleep(CHECK_INTERVAL)
+            await sleep_until_tick(CHECK_INTERVAL)
+            while program.read_counters().added - added < tables.flows_between_sweeps:
+                await sleep_until_tick(CHECK_INTERVAL)

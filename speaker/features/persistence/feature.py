@@ -17,6 +17,7 @@ from crier.election.cluster_state import ClusterView
 from crier.inspect.move_tests import Tally
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.ops.metrics import Family
+from crier.ops.pacing import sleep_until_tick
 from speaker.controlplane.feature import Context, Feature, NodeWeights
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
@@ -115,7 +116,7 @@ class ConnectionPersistence(Feature):
         """
         context, sharing, balancer = self._context, local_sharing.LocalSharing(), self.manager.balancer
         while True:
-            await trio.sleep(local_sharing.REVIEW_INTERVAL)
+            await sleep_until_tick(local_sharing.REVIEW_INTERVAL)
             node = local_sharing.NodeState(
                 name=context.settings.node_name,
                 in_layer2=context.announced_in_layer2,

@@ -21,7 +21,7 @@ from typing import Final
 import trio
 
 from crier.ops import logs
-from crier.ops.pacing import RateLimit, Wakeup
+from crier.ops.pacing import RateLimit, Wakeup, next_tick
 from speaker.features.persistence import probes
 from speaker.features.persistence.hook_results import HookResults, Result
 from speaker.features.persistence.kernel.attachments import Attachments, Position
@@ -68,6 +68,8 @@ class HookWatch:
         self._hooks: Mapping[int, LanLink] = {}
         self._attached: set[int] = set()
         self._test_at = -math.inf
+        self._healthy_order: object = None
+        """The order of the programs at the last check, if that has found nothing wrong."""
         self._due = Wakeup()
         self._rng = random.SystemRandom()
         self.results = HookResults()
@@ -104,7 +106,8 @@ class HookWatch:
                 if not check_limit.try_acquire(None, trio.current_time()):
                     await trio.sleep(CHECK_PAUSE)
                 is_urgent = self._attachments.uses_tcx or self.results.find_problem()
-                await self._due.wait(trio.current_time() + (CHECK_INTERVAL if is_urgent else TEST_INTERVAL))
+                interval = CHECK_INTERVAL if is_urgent else TEST_INTERVAL
+                await self._due.wait(next_tick(trio.current_time(), interval))
 
     async def _follow_filters(self) -> None:
         """Check at once when a filter changes.  A plugin's new filter runs before all older ones."""
@@ -122,6 +125,10 @@ class HookWatch:
     async def _check(self) -> None:
         """Attach the program or move it to the front.  Test it if anything was wrong, or a test is due."""
         hooks = self._hooks
+        order = self._attachments.read_order(hooks)
+        is_settled = trio.current_time() < self._test_at and not self.results.find_problem()
+        if is_settled and order is not None and order == self._healthy_order:
+            return  # a thread costs several times as much as `read_order`
         positions = await trio.to_thread.run_sync(
             self._put_first, hooks.keys(), self._attached - hooks.keys()
         )
@@ -130,9 +137,10 @@ class HookWatch:
         is_healthy = (
             all(each is Position.FIRST for each in positions.values()) and not self.results.find_problem()
         )
+        self._healthy_order = order if is_healthy else None
         if is_healthy and trio.current_time() < self._test_at:
             return
-        self._test_at = trio.current_time() + TEST_INTERVAL
+        self._test_at = next_tick(trio.current_time(), TEST_INTERVAL)
         # The program stops working at an expiry time, which the speaker extends in this callback.  Call it
         # before the test, because an expired program would fail the test.
         self._changed()

@@ -23,7 +23,7 @@ import trio
 from crier.inspect.bpf_problems import BpfProblem, ProblemCode
 from crier.net.ebpf.hooks import has_tcx
 from crier.ops import logs
-from crier.ops.pacing import Wakeup
+from crier.ops.pacing import Wakeup, next_tick
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
 from speaker.features.persistence import cleaning
@@ -330,7 +330,7 @@ class ProgramManager:
             self._renew()
             self._writer.wake()  # some flags of VIPs depend on the time, and a failed write is repeated
             now = trio.current_time()
-            await trio.sleep_until(min(now + RENEW_INTERVAL, self._lifecycle.next_deadline(now)))
+            await trio.sleep_until(min(next_tick(now, RENEW_INTERVAL), self._lifecycle.next_deadline(now)))
 
     def _renew(self) -> None:
         """Extend the program's lease, write its settings, and publish its state."""

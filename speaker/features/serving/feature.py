@@ -21,6 +21,7 @@ from crier.net.lan_client import SERVE_HERE_TTL, USUAL_TTL
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.metrics import Family, Reported
+from crier.ops.pacing import next_tick
 from crier.ops.text import short_list
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
@@ -114,7 +115,7 @@ class ServingTests(Feature):
             self._publish(self._orders.list_consents(now))
             if context.settings.serving_tests:
                 self._publish(await self._test(now))
-            await trio.sleep_until(now + ROUND_INTERVAL)
+            await trio.sleep_until(next_tick(now, ROUND_INTERVAL))
 
     def _publish(self, verdicts: Iterable[NodeVerdict]) -> None:
         if news := tuple(verdicts):

@@ -196,7 +196,7 @@ async def test_a_control_plane_that_reads_nothing_counts_as_hung(autojump_clock)
             why = await supervisor._wait_until_hung(ours, lambda: False)
     assert why == "read nothing for 25 s"
     last_read = slow_reads * (HANG_TIMEOUT - 1)
-    # The socket is checked every 2.3 s: at 96.6 s the last read is noticed, and at 121.9 s the hang.
+    # The socket is checked every 2.25 s: at 96.75 s the last read is noticed, and at 121.75 s the hang.
     assert last_read + HANG_TIMEOUT <= trio.current_time() < last_read + HANG_TIMEOUT + 1
 
 

@@ -2,7 +2,7 @@
 
 The program must be the first, because a network plugin's program would reset connections that it does not
 know.  It is loaded twice: to move to the front without a gap, one *copy* is attached before the other is
-detached.  The methods block, so call them in a thread.
+detached.  `put_first` and `detach` block, so call them in a thread.
 
 A *hook* is the ingress or the egress of one interface.  There are two ways to attach: tcx (Linux 6.6), whose
 programs all run first, and classic tc filters.  An *installation* is one deployment of Crier; several can
@@ -12,7 +12,7 @@ share a node.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
 from crier.net.ebpf.calls import Program
@@ -49,6 +49,13 @@ class Attachments:
         self.ids = frozenset(program.id for copy in copies for program in copy)
         self.has_foreign_egress: dict[int, bool] = {}
         """For each interface: True if another program may change outgoing frames after Crier's."""
+
+    def read_order(self, interfaces: Iterable[int]) -> object:
+        """Return a value that changes with the tcx programs of these interfaces; None if that is unknown."""
+        if self.uses_tcx:
+            with suppress(OSError):
+                return {at: [Tcx(at, direction).query() for direction in Direction] for at in interfaces}
+        return None
 
     def put_first(self, interface: int) -> Position:
         """Attach the program, or move it to the front.  Raises OSError."""

@@ -24,6 +24,7 @@ import re
 import socket
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -73,6 +74,7 @@ from tests.speaker.features.persistence.nodes import TRACKING, serving_nodes
 from tests.speaker.features.persistence.programs import PORT, SMALL, VIPS
 from tests.tools.extended import extended
 from tests.tools.waiting import until
+from tests.tools.wakeups import record_steps
 
 pytestmark = pytest.mark.root
 WAITING = ConnectionRules(ready=False, keeps=False, spreads=False)
@@ -375,6 +377,36 @@ async def test_a_program_that_is_removed_is_attached_again(node, cluster):
         await trio.sleep(hook_watch.CHECK_INTERVAL + 0.2)
         assert node.list_programs() == before
         assert [event.reason for event in speaker.events] == ["BalancingRulesDeleted"]  # about the program
+
+
+@on_node_a
+async def test_at_rest_the_tasks_wake_together_and_need_no_thread_each_second(node, cluster):
+    await trio.sleep(0.3)
+    async with node.speaker() as speaker:
+        await speaker.take_over()
+        await trio.sleep(lifecycle.START_TIMEOUT + 0.3)
+        threads = AsyncMock(wraps=trio.to_thread.run_sync)
+        node.monkeypatch.setattr(trio.to_thread, "run_sync", threads)
+        steps = await record_steps(2 * hook_watch.TEST_INTERVAL)
+    # The path tests have their own schedule, and wait for replies.
+    times = {time for name, found in steps.items() if not name.endswith("PathTests.run") for time in found}
+    assert len(times) == 2 * hook_watch.TEST_INTERVAL
+    assert threads.await_count == 2  # for the tests of the hooks
+
+
+@on_node_a
+async def test_the_program_gets_ahead_of_a_new_one_within_a_second_each_time(node, cluster):
+    async with node.speaker() as speaker:
+        await speaker.take_over()
+        is_tcx = node.environ["CRIER_BPF_HOOK"] == "auto" and has_tcx()
+        hook = (Tcx if is_tcx else ClassicTc)(node.link.index, Direction.INGRESS)
+        plugin = cluster["a"].program.copies[0].ingress
+        for _ in range(3):
+            await trio.sleep(2.5)
+            hook.attach(plugin, "plugin")
+            await trio.sleep(hook_watch.CHECK_INTERVAL)
+            assert node.list_programs()[1:] == [plugin.id]
+            hook.detach(hook.list_programs()[1])
 
 
 @on_node_a
