@@ -74,6 +74,8 @@ PLAN_DELAY: Final = 0.002
 HTTPS_DELAY: Final = 3.0
 """Longest time in seconds that the HTTPS server waits until the data plane responds for VIPs.  Creating a
 certificate takes a second of CPU time on a small node."""
+HANDOVER_TIME: Final = 0.25
+"""Seconds from the data plane's join until its peers have normally handed its VIPs back."""
 
 _StateReport = Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth
 
@@ -211,6 +213,7 @@ class ControlPlane:
             nursery.start_soon(self._plan_and_send)
             with trio.move_on_after(HTTPS_DELAY):
                 await self._has_joined.wait()
+                await trio.sleep(HANDOVER_TIME)
             heap.release_free_pages()
             nursery.start_soon(self.endpoints.serve_https)
 
