@@ -67,7 +67,7 @@ async def read_host(*answers: Any) -> Any:
             raise Unreachable("refused")
         return answer
 
-    stub: Any = SimpleNamespace(list_pages=list_pages, fetch=fetch)
+    stub: Any = SimpleNamespace(list_pages=list_pages, fetch=fetch, give_up_soon=lambda _: None)
     reader = ClusterReader(stub, "n", stub)
     await reader._read_speaker(pod("iris1"), ReadOptions(host=True), "all")
     return reader._speakers["speaker-iris1"]

@@ -86,6 +86,9 @@ class Speakers:
             dataplane, self.plan, lambda key: make_weights({"n01": 2}) if key == "default/s0" else weights
         )
 
+    def give_up_soon(self, _: Any) -> None:
+        pass  # all of them answer
+
     async def fetch(self, asked: ProgramPod, path: str, form: Any) -> Any:
         await trio.lowlevel.checkpoint()
         if asked.node in self.silent:
