@@ -534,6 +534,7 @@ class DataPlaneCore:
         self._reminders.handle_view(before, view, now)
         self.reboots.handle_view(before.away, view, now)
         yield from self.peer_protocol.tell_flapping_nodes(before, now)
+        yield from self.peer_protocol.tell_own_flapping(before, now)
         for name in sorted(view.away - before.away):  # a switch may drop the replies of the stand-in
             self.self_checks.check_vip_of_away_node(name, now)
 

@@ -277,6 +277,16 @@ class PeerProtocol:
             if name in hold_downs and self._ownership.count_speakers_after(name) < WITNESSES:
                 yield _send([name], messages.Records(self._me, (), flapping={name: hold_downs[name]}))
 
+    def tell_own_flapping(self, before: PeerView, now: float) -> Iterator[SendGossip]:
+        """Tell all peers that this node flaps.  One that has missed a failure would wait for its takeover."""
+        view = self._peers.view
+        if not (own := [each for each in view.doubts if each.name == self._me]):
+            return
+        told = before.record_keepers if own[0] in before.doubts else frozenset()
+        seconds = self._peers.doubts.make_report(self._peers.flapping, now).get(self._me)
+        if seconds and (receivers := sorted(view.record_keepers - told)):
+            yield _send(receivers, messages.Records(self._me, (), flapping={self._me: seconds}))
+
     def ask_for_tests(self, request: AskForTests) -> Iterator[SendGossip]:
         left = iter(request.ports)
         while part := tuple(islice(left, messages.MAX_PORTS_PER_DATAGRAM)):

@@ -1,18 +1,18 @@
 """Collects what speaks against whole nodes, for the ranking (`crier/election/ranking.py`).  Does no I/O.
 
 A speaker sees for itself which other nodes flap.  But a node notices none of its own freezes, and a speaker
-that has just started has seen nothing.  So peers tell these two.
+that has just started has seen nothing.  So peers tell these two, and the node then tells all.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
-from math import inf
+from math import ceil, inf
 from typing import Final
 
 from crier.election.ranking import Doubt, Reason, find_worst
-from crier.ops.hold_down import FlappingNodes
+from crier.ops.hold_down import MAX_HOLD, FlappingNodes
 
 MAX_REPORTED: Final = 1024
 
@@ -37,8 +37,9 @@ class NodeDoubts:
 
     def make_report(self, seen: FlappingNodes, now: float) -> dict[str, int]:
         """Return the same for a peer.  A hold-down begins only when its node returns."""
-        ends = self._list_hold_downs(seen).items()
-        return dict(islice(((name, int(end - now)) for name, end in ends if now < end < inf), MAX_REPORTED))
+        ends = ((name, end) for name, end in self._list_hold_downs(seen).items() if now < end < inf)
+        # Round up: if a node doubted itself for longer than its peers do, they would wait for each other.
+        return {name: ceil(min(end - now, MAX_HOLD)) for name, end in islice(ends, MAX_REPORTED)}
 
     def next_deadline(self) -> float:
         """Return the time at which `list_doubts` has another result."""

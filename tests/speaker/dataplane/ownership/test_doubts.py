@@ -16,6 +16,7 @@ from crier.election.ranking import Doubt, Reason
 from crier.net.packets import ip_to_bytes
 from crier.ops.hold_down import FIRST_HOLD
 from speaker.dataplane.desired_state import DecodedState
+from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.ipc.messages import Vip
 from speaker.ipc.verdicts import NodeVerdict, Outcome
 from tests.speaker.speaker_simulation import SpeakerSimulation
@@ -93,6 +94,16 @@ def test_a_node_that_keeps_failing_knows_that_itself_even_after_a_rolling_restar
         cluster.restart(name)
     cluster.power_off("n0")
     cluster.run(2.0)
+    assert (cluster.path, cluster.overlaps) == (["n0", "n2"], [])
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_speaker_that_has_missed_a_failure_does_not_wait_for_the_node_that_keeps_failing(seed):
+    cluster = Cluster(seed=seed)
+    for name in ("n1", "n2", "n1"):  # n2 forgets the first failure
+        cluster.reboot(name)
+    cluster.power_off("n0")
+    cluster.run(TURN_TIMEOUT)
     assert (cluster.path, cluster.overlaps) == (["n0", "n2"], [])
 
 
