@@ -1,6 +1,6 @@
 """Measures how long `crier status`, `why` and `doctor` take, in pairs with an earlier version.
 
-    python bench/command.py [--against 96171b8d] [--runs 5]
+    python bench/command.py [--against bbeea833] [--runs 5]
 
 Needs root, and an idle machine.  Each version has its own cluster of three nodes with a real kube-apiserver,
 because the speakers' waits count, too.  The command runs on a client of the LAN, with a kubeconfig, and
@@ -97,7 +97,7 @@ async def compare(old: Version, new: Version, runs: int) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--against", default="96171b8d", metavar="COMMIT")
+    parser.add_argument("--against", default="bbeea833", metavar="COMMIT")
     parser.add_argument("--runs", type=int, default=5)
     options = parser.parse_args()
     check_machine()
