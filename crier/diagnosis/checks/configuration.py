@@ -203,8 +203,8 @@ def external_ips(survey: Survey) -> Iterator[Finding]:
 def _find_wrong_values(survey: Survey) -> Iterator[Finding]:
     """Yield the wrong annotation values of custom resources, except those that make one invalid."""
     cluster = survey.cluster
-    advertisements = *cluster.l2_advertisements, *cluster.bgp_advertisements
-    sources: list[SpecObject[Any]] = [*cluster.pools.values(), *cluster.peers, *advertisements]
+    sources: list[SpecObject[Any]] = [*cluster.pools.values(), *cluster.peers]
+    sources += (*cluster.l2_advertisements, *cluster.bgp_advertisements)
     for source in sources:
         remedy = survey.advise_editing(source.kind.lower(), source.name, "correct the annotation")
         for invalid in find_invalid_values(source.annotations, source.kind):

@@ -17,6 +17,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.net.packets import ip_to_bytes
+from crier.ops.hold_down import MAX_HOLD
 from memberlist import Conflict, Event, Lagged, Silent, UserMessage
 from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.all_vips import Ownership
@@ -283,7 +284,7 @@ class PeerProtocol:
         if not (own := [each for each in view.doubts if each.name == self._me]):
             return
         told = before.record_keepers if own[0] in before.doubts else frozenset()
-        seconds = self._peers.doubts.make_report(self._peers.flapping, now).get(self._me)
+        seconds = min(self._peers.doubts.count_seconds_left(self._me, now), int(MAX_HOLD))
         if seconds and (receivers := sorted(view.record_keepers - told)):
             yield _send(receivers, messages.Records(self._me, (), flapping={self._me: seconds}))
 

@@ -12,7 +12,7 @@ from math import ceil, inf
 from typing import Final
 
 from crier.election.ranking import Doubt, Reason, find_worst
-from crier.ops.hold_down import MAX_HOLD, FlappingNodes
+from crier.ops.hold_down import FlappingNodes
 
 MAX_REPORTED: Final = 1024
 
@@ -37,9 +37,12 @@ class NodeDoubts:
 
     def make_report(self, seen: FlappingNodes, now: float) -> dict[str, int]:
         """Return the same for a peer.  A hold-down begins only when its node returns."""
-        ends = ((name, end) for name, end in self._list_hold_downs(seen).items() if now < end < inf)
-        # Round up: if a node doubted itself for longer than its peers do, they would wait for each other.
-        return {name: ceil(min(end - now, MAX_HOLD)) for name, end in islice(ends, MAX_REPORTED)}
+        ends = self._list_hold_downs(seen).items()
+        return dict(islice(((name, int(end - now)) for name, end in ends if now < end < inf), MAX_REPORTED))
+
+    def count_seconds_left(self, name: str, now: float) -> int:
+        """Return the rest of a reported hold-down, rounded up; 0 without one."""
+        return ceil(max(self._reported_until.get(name, now) - now, 0))
 
     def next_deadline(self) -> float:
         """Return the time at which `list_doubts` has another result."""
