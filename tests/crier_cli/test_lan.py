@@ -145,7 +145,7 @@ async def _check_own_test(inside: list[str], kubeconfig: str, owners: dict[str, 
         *enter, "setpriv", "--bounding-set=-net_raw,-net_admin", program, "why", "web", **environment
     )
     lines = unprivileged.stdout.decode().splitlines()
-    assert lines[0] == WORKS
+    assert " ".join(lines[:2]).replace(" - ", " ") == WORKS
     assert len(lines) <= 10  # a healthy Service gets a short report
 
 

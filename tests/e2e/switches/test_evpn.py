@@ -37,7 +37,8 @@ def test_a_stale_cache_is_named_and_bars_no_node_and_the_remedy_works(site: Site
     wait_until(lambda: site.list_cached_nodes("border"), lambda nodes: nodes == [former, former])
     site.move_to(owner)
 
-    finding = f"has missed the move to {owner}: it answers with the MAC address of {former}"
+    finding = f"a switch or router has missed the move to {owner}"
+    finding += f": it answers with the MAC address of {former}"
     for attempt in eventually():
         with attempt:
             assert [vip.get("anomaly") for vip in site.status(former)["vips"]] == ["unanswered"] * 2
