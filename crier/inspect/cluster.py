@@ -308,9 +308,10 @@ class ClusterState:
         events = (event for event, uid in current_uids if uid is None or event.about_uid in ("", uid))
         return replace(self, services=services, events=tuple(events))
 
-    def serves_class_of(self, service: Service) -> bool:
-        """Return whether a Service has the loadBalancerClass of the speakers."""
-        return (service.load_balancer_class or "") == self.speaker_flag("lb-class")
+    def serves(self, service: Service) -> bool:
+        """Return whether a Service is a LoadBalancer with the loadBalancerClass of the speakers."""
+        # Most Services have another type, and need no search of the flags.
+        return service.is_load_balancer and service.is_served_by(self.speaker_flag("lb-class"))
 
     def placements_by_speaker(self, service: str) -> dict[str, ServicePlacement]:
         """Return each speaker's list of the nodes that may announce a Service, given as `namespace/name`."""
@@ -338,7 +339,7 @@ class ClusterState:
         vips: dict[str, list[str]] = {}
         for key, service in sorted(self.services.items()):
             # Without a speaker pod, the class is unknown, so all Services count.
-            if service.is_load_balancer and (self.serves_class_of(service) or not self.speakers):
+            if self.serves(service) or (service.is_load_balancer and not self.speakers):
                 for ip in filter(None, service.ingress_ips):
                     vips.setdefault(ip, []).append(key)
         return vips

@@ -155,8 +155,7 @@ class ClientPath:
         outcomes = defaultdict[tuple[str, int], list[Outcome]](list)
         for speaker in self._cluster.speakers:
             for test in speaker.why.connections if speaker.why else ():
-                is_in_family = (":" in test.address) == (":" in self._vip.address)
-                if not (test.error and is_in_family if test.is_to_pod else test.address == self._vip.address):
+                if not self._counts_for_vip(test):
                     continue
                 port = test.protocol, test.service_port or test.port
                 if test.error:
@@ -167,6 +166,12 @@ class ClientPath:
                     outcomes[port].append("ok")
         for key, port_outcomes in outcomes.items():
             self._rows[key] = replace(self._get_row(*key), serving_nodes=combine(port_outcomes))
+
+    def _counts_for_vip(self, test: Connection) -> bool:
+        """Return whether a node's test went to the VIP, or has failed at a pod of the VIP's IP family."""
+        if not test.is_to_pod:
+            return test.address == self._vip.address
+        return bool(test.error) and (":" in test.address) == (":" in self._vip.address)
 
     def _list_evidence(
         self, clients: Mapping[str, Sequence[ClientFlows]]

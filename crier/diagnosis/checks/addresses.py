@@ -165,7 +165,7 @@ def waiting(survey: Survey) -> Iterator[Finding]:
     keys = sorted(
         key
         for key, service in cluster.services.items()
-        if service.is_load_balancer and cluster.serves_class_of(service) and not any(service.ingress_ips)
+        if cluster.serves(service) and not any(service.ingress_ips)
     )
     return merge_findings("Service", ((key, refusals.get(key, unexplained)) for key in keys))
 

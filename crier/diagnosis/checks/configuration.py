@@ -192,7 +192,7 @@ def external_ips(survey: Survey) -> Iterator[Finding]:
     }
     for key, service in sorted(cluster.services.items()):
         unknown = [address for address in service.external_ips if address not in known_addresses]
-        if unknown and service.is_load_balancer and cluster.serves_class_of(service):
+        if unknown and cluster.serves(service):
             text = f"Crier does not announce {short_list(unknown)} of its spec.externalIPs"
             request = PREFIX + LOAD_BALANCER_IPS
             words = f"if nothing else routes it here, add it to a pool, and request it with {request}"
@@ -217,7 +217,7 @@ def _find_wrong_values(survey: Survey) -> Iterator[Finding]:
 def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
     entries = read_node_entries(survey.cluster, survey.pool_index)
     for key, service in sorted(survey.cluster.services.items()):
-        if not service.is_load_balancer or not survey.cluster.serves_class_of(service):
+        if not survey.cluster.serves(service):
             continue
         # A Service that has a node's own address cannot use annotations for egress, placement or balancing.
         on_node = explain_useless_on_node_address(
@@ -241,7 +241,7 @@ def network_policies(survey: Survey) -> Iterator[Finding]:
     admissions = Admissions(survey.cluster)
     groups: dict[Finding, list[str]] = {}
     for key, service in sorted(survey.cluster.services.items()):
-        is_served = service.is_load_balancer and survey.cluster.serves_class_of(service)
+        is_served = survey.cluster.serves(service)
         if is_served and (finding := _judge_policies(survey, admissions, key)):
             groups.setdefault(finding, []).append(key)
     for finding, keys in groups.items():

@@ -129,7 +129,7 @@ def requests_egress(cluster: ClusterState, service: Service) -> bool:
 
     Raises EgressMistake for an invalid request, which includes any on a Service that is no LoadBalancer.
     """
-    has_other_class = service.is_load_balancer and not cluster.serves_class_of(service)
+    has_other_class = service.is_load_balancer and not cluster.serves(service)
     return not has_other_class and read_egress(service) is not None
 
 

@@ -226,7 +226,11 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
         grade="possible",
         causes=tuple(causes),
         symptom=Symptom.NODE_SILENT | Symptom.NODE_DOWN if was_tested else Symptom.NODE_SILENT,
-        explains=(Symptom.VIP_UNREACHABLE & ~Symptom.CLIENTS_FAIL) | Symptom.SPLIT_BRAIN | Symptom.POD_SILENT,
+        explains=Symptom.SPLIT_BRAIN
+        | Symptom.NO_ARP_REPLY
+        | Symptom.PORT_FAILS
+        | Symptom.PODS_FAIL
+        | Symptom.POD_SILENT,
     )
 
 

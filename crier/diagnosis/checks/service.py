@@ -31,7 +31,7 @@ def check_type(cluster: ClusterState, service: Service) -> Finding | None:
         remedy = Remedy("set its spec.type to LoadBalancer", edit_service(service.key))
         text = f"its type is {service.type}, not LoadBalancer"
         return step_finding(StepName.SERVICE, "error", text, remedy, grade="follows")
-    if cluster.serves_class_of(service):
+    if cluster.serves(service):
         return None
     served_class = cluster.speaker_flag("lb-class")
     text = f"its loadBalancerClass is {service.load_balancer_class or 'not set'}"
