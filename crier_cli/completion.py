@@ -17,10 +17,10 @@ from argcomplete.completers import FilesCompleter
 from argcomplete.lexers import split_line
 
 from crier.kube import resources
+from crier_cli.common import streams
 from crier_cli.common.dispatch import find_parser, split_subcommand
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.flags import subcommand_parser, usual_namespace
-from crier_cli.common.output import Output
 from crier_cli.common.parsers import make_parser
 from crier_cli.main import verbs
 
@@ -38,7 +38,8 @@ TIMEOUT: Final = 2.0
 
 def main(argv: list[str]) -> int:
     flags = make_parser("completion")
-    Output(sys.stdout).write(argcomplete.shellcode(["crier"], shell=flags.parse_args(argv).shell))
+    streams.configure(sys.stdout)
+    streams.write(sys.stdout, argcomplete.shellcode(["crier"], shell=flags.parse_args(argv).shell))
     return Exit.OK
 
 

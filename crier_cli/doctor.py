@@ -21,7 +21,7 @@ from crier.diagnosis.finding import Finding
 from crier.diagnosis.message import Message
 from crier.diagnosis.scales import State
 from crier.inspect.cluster import ClusterState
-from crier.inspect.pod_client import VIEWER
+from crier.inspect.pod_requests import VIEWER
 from crier.inspect.reader import SOURCES, ReadOptions
 from crier.inspect.surroundings import WEBHOOK_KINDS
 from crier.kube import resources

@@ -15,9 +15,7 @@ import re
 import ssl
 from collections.abc import Callable
 from enum import Enum
-from functools import partial
 from typing import Final, TypeVar
-from urllib.parse import urlencode
 
 import msgspec
 import trio
@@ -25,29 +23,25 @@ import urllib3
 
 from crier.inspect import speaker_documents
 from crier.inspect.objects import ProgramPod
-from crier.inspect.prefetch import Prefetched
+from crier.inspect.pod_requests import (
+    TOKEN_REQUEST,
+    TOKEN_SECONDS,
+    VIEWER,
+    decode_token,
+    make_proxy_path,
+    metrics_port_of,
+)
 from crier.inspect.speaker_documents import MAX_DOCUMENT, BadResponse
-from crier.kube.access import is_header_value
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound
-from crier.kube.resources import PODS, SERVICE_ACCOUNTS
+from crier.kube.resources import SERVICE_ACCOUNTS
 from crier.ops.http.headers import OPTIONAL_QUERY, PROXIED_TOKEN
 
-VIEWER: Final = "crier-viewer"
-"""Name of the service account; see manifests/chart/files/base/access.yaml."""
-TOKEN_SECONDS: Final = 600
-"""Lifetime of a token.  The API server does not grant a shorter one."""
 TOKEN_RETRY: Final = 5.0
 """Seconds until the next request for a token after one that failed."""
-DEFAULT_PORT: Final = 9120
-"""The pods' metrics port, unless their flag `--port` names another."""
 REQUEST_TIMEOUT: Final = 8.0
 MAX_AT_ONCE: Final = 16
 """Largest number of requests in flight."""
-LAN_CHECKERS: Final = 3
-"""Number of speakers that ask the LAN for a VIP at once.  A switch may limit the owner's ARP replies."""
-STATUS_AFTER_ARP: Final = "/status?lan=now"
-"""The page for which a speaker first sends new ARP or NDP requests for the VIPs."""
 
 T = TypeVar("T")
 
@@ -63,14 +57,6 @@ class Via(Enum):
     """Through the API server's pod proxy."""
     NODE = "node"
     """Directly to the pod's address."""
-
-
-class _TokenStatusWire(msgspec.Struct, frozen=True):
-    token: str
-
-
-class _TokenWire(msgspec.Struct, frozen=True):
-    status: _TokenStatusWire
 
 
 class PodClient:
@@ -90,8 +76,6 @@ class PodClient:
         self.timeout = timeout
         self.on_progress: Callable[[], None] = lambda: None
         """Called at the end of each request."""
-        self.prefetched = Prefetched()
-        """Documents with the view `all`, or errors, by the pod's name and the path before `#`."""
         self._token = ""
         self._token_error = ""
         self._token_until = -math.inf
@@ -128,16 +112,6 @@ class PodClient:
         `timeout` can shorten the client's timeout.  It starts when the request is sent, not while the request
         is queued.
         """
-        request = partial(self.fetch_now, pod, path, document_type, timeout)
-        result: T | Unreachable = await self.prefetched.take((pod.name, path.partition("#")[0]), request)
-        if isinstance(result, Unreachable):
-            raise result
-        return result
-
-    async def fetch_now(
-        self, pod: ProgramPod, path: str, document_type: type[T], timeout: float = math.inf
-    ) -> T:
-        """Fetch a document like `fetch`, but ignore those that were prefetched."""
         async with self._limiter:
             return await self._fetch(pod, path, document_type, timeout)
 
@@ -145,7 +119,6 @@ class PodClient:
         path, _, optional = path.partition("#")
         headers = {OPTIONAL_QUERY: optional} if optional else {}
         timeout = min(timeout, self.timeout)
-        port = metrics_port_of(pod)
         token_header = PROXIED_TOKEN if self._via is Via.PROXY else "Authorization"
         headers[token_header] = f"Bearer {await self._get_token()}"
         get = self._through_proxy if self._via is Via.PROXY else self._directly
@@ -153,7 +126,7 @@ class PodClient:
         self._pending[scope] = pod, sent_at
         try:
             with scope:
-                return speaker_documents.decode(await get(pod, port, path, headers, timeout), document_type)
+                return speaker_documents.decode(await get(pod, path, headers, timeout), document_type)
             raise Unreachable(f"no answer within {round(scope.deadline - sent_at, 1):g} s")
         except ApiError as problem:
             reason = f"through the API server's proxy: {problem.message}"
@@ -167,17 +140,16 @@ class PodClient:
             self.on_progress()
 
     async def _through_proxy(
-        self, pod: ProgramPod, port: int, path: str, headers: dict[str, str], timeout: float
+        self, pod: ProgramPod, path: str, headers: dict[str, str], timeout: float
     ) -> bytes:
-        address = PODS.path(self._namespace, f"https:{pod.name}:{port}", f"proxy{path}")
-        return await self._api.fetch(address, headers=headers, timeout=timeout)
+        return await self._api.fetch(
+            make_proxy_path(self._namespace, pod, path), headers=headers, timeout=timeout
+        )
 
-    async def _directly(
-        self, pod: ProgramPod, port: int, path: str, headers: dict[str, str], timeout: float
-    ) -> bytes:
+    async def _directly(self, pod: ProgramPod, path: str, headers: dict[str, str], timeout: float) -> bytes:
         if not pod.ip:
             raise Unreachable(f"pod {pod.name} has no IP address")
-        host = f"[{pod.ip}]" if ":" in pod.ip else pod.ip
+        host, port = f"[{pod.ip}]" if ":" in pod.ip else pod.ip, metrics_port_of(pod)
 
         def get() -> tuple[int, bytes]:
             response = self._pool.request(
@@ -220,18 +192,11 @@ class PodClient:
             return self._token
 
     async def _request_token(self) -> str:
-        body = {
-            "apiVersion": "authentication.k8s.io/v1",
-            "kind": "TokenRequest",
-            "metadata": {},
-            "spec": {"expirationSeconds": TOKEN_SECONDS},
-        }
         try:
             response = await self._api.create(
-                SERVICE_ACCOUNTS, body, namespace=self._namespace, name=VIEWER, subresource="token"
+                SERVICE_ACCOUNTS, TOKEN_REQUEST, namespace=self._namespace, name=VIEWER, subresource="token"
             )
-            token = msgspec.json.decode(response, type=_TokenWire).status.token
-            if is_header_value(token):
+            if token := decode_token(response):
                 return token
             reason = "the API server has returned an invalid token"
         except NotFound:
@@ -240,17 +205,6 @@ class PodClient:
             text = problem.message if isinstance(problem, Forbidden) else problem
             reason = f"cannot get a token of ServiceAccount {VIEWER}: {text}"
         raise Unreachable(reason)
-
-
-def make_test_path(service: str, *, sends_datagrams: bool) -> str:
-    """Return the page for which a speaker first tests a Service, given as `namespace/name`."""
-    return f"/why?{urlencode({'service': service})}{'&datagrams=now' if sends_datagrams else ''}"
-
-
-def metrics_port_of(pod: ProgramPod) -> int:
-    """Return the port on which a pod serves its documents."""
-    given = pod.flag_value("port")
-    return int(given) if given.isdecimal() and 0 < int(given) < 65536 else DEFAULT_PORT
 
 
 def _make_unverified_context() -> ssl.SSLContext:

@@ -24,7 +24,8 @@ import trio
 
 from crier.inspect.cluster import ClusterState, Controller, Speaker
 from crier.inspect.objects import Event, ProgramPod
-from crier.inspect.pod_client import LAN_CHECKERS, MAX_AT_ONCE, STATUS_AFTER_ARP, PodClient, Unreachable
+from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable
+from crier.inspect.pod_requests import LAN_CHECKERS, STATUS_AFTER_ARP
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS, MAX_LISTED, DocumentCompleter
 from crier.inspect.speaker_documents import (
     ControllerDocument,

@@ -15,7 +15,8 @@ import trio
 
 from crier.net import arp, bpf, ndp
 from crier.net.ethernet import ETH_P_ARP, ETH_P_IPV6
-from crier.net.lan_client import TIMEOUT, decode_owner, hardware_address, own_address, receive
+from crier.net.lan_client import TIMEOUT, hardware_address, receive
+from crier.net.responders import decode_owner, own_address
 
 
 async def query_host(

@@ -7,24 +7,23 @@ replied.  The serving tests, the tests before a move, `crier verify` and `crier 
 
 from __future__ import annotations
 
-import errno
 import random
 import re
 import socket
 import struct
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import trio
 from msgspec import Struct
 
-from bgp_lite.host.addresses import addresses
-from crier.net import arp, bpf, ndp, packet_sockets
-from crier.net.ethernet import BROADCAST, ETH_P_ARP, ETH_P_IP, ETH_P_IPV6, HEADER, MAX_FRAME, BadFrame
+from crier.net import bpf, packet_sockets
+from crier.net.ethernet import ETH_P_IP, ETH_P_IPV6, HEADER, MAX_FRAME
 from crier.net.packets import RST, SYN, Segment
+from crier.net.responders import decode_owner, open_query, own_address, read_mac
 
 TIMEOUT: Final = 0.2
 """Seconds to wait for each reply."""
@@ -131,7 +130,7 @@ class SynSender:
         acknowledged = self._first_sequence + 1, self._first_sequence + _SEQUENCE_NUMBERS
         reply_filter = bpf.replies_to_syns(socket.if_nametoindex(interface), source.version, (acknowledged,))
         self._socket = packet_sockets.borrow(interface, self._ethertype, reply_filter)
-        self.mac = _read_mac(self._socket)
+        self.mac = read_mac(self._socket)
         """MAC address of this machine."""
 
     async def send(
@@ -230,28 +229,14 @@ def _decode_tcp(frame: bytes) -> tuple[tuple[int, int, int], int]:
 
 
 class AddressQuery:
-    """Resolves one address on one interface, by ARP or NDP.
-
-    The kernel's neighbor table would show only one reply, even if several hosts reply.
-    """
+    """Resolves one address on one interface, by ARP or NDP."""
 
     def __init__(self, interface: str, address: IPv4Address | IPv6Address) -> None:
         """Open the socket.  Raises OSError, for example if the interface has no address of this family."""
         self._address = address
-        source = own_address(interface, address)
-        index, target = socket.if_nametoindex(interface), address.packed
-        last = int.from_bytes(target[-4:], "big")  # the socket filters take ranges of the last 32 bits
-        if isinstance(address, IPv4Address):
-            protocol, reply_filter = ETH_P_ARP, bpf.arp(index, ((last, last),))
-        else:
-            protocol, reply_filter = ETH_P_IPV6, bpf.neighbour_discovery(index, ((last, last),))
-        self._socket = packet_sockets.borrow(interface, protocol, reply_filter)
-        self.mac = _read_mac(self._socket)
+        self._socket, self._query = open_query(interface, address, packet_sockets.borrow)
+        self.mac = read_mac(self._socket)
         """MAC address of this machine."""
-        if isinstance(address, IPv4Address):
-            self._query = arp.unicast_request(self.mac, source.packed, target, BROADCAST)
-        else:
-            self._query = ndp.solicit(self.mac, source.packed, target)
 
     def send(self) -> None:
         self._socket.send(self._query)
@@ -285,45 +270,6 @@ def hardware_address(interface: str) -> bytes:
     sock = bpf.open_unbound_socket()
     try:
         sock.bind((interface, 0))
-        return _read_mac(sock)
+        return read_mac(sock)
     finally:
         packet_sockets.give_back(sock)
-
-
-def _read_mac(sock: socket.socket) -> bytes:
-    """Return the MAC address of the interface to which a packet socket is bound."""
-    return bytes(sock.getsockname()[4])
-
-
-def own_address(interface: str, target: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
-    """Return the address of an interface for packets to `target`.  Raises OSError if it has none.
-
-    It prefers an address in the target's subnet, then one with global scope, then one that is not deprecated.
-    The routing table is no help: kube-proxy can give `target` itself to another interface of this machine.
-    """
-    index = socket.if_nametoindex(interface)
-    own = [each for each in addresses() if (each.index, each.ip.version) == (index, target.version)]
-    if not own:
-        raise OSError(errno.EADDRNOTAVAIL, f"{interface} has no IPv{target.version} address")
-    best = max(
-        own,
-        # `universal`: the scope is global.  `preferred`: not deprecated, temporary or tentative.
-        key=lambda each: (
-            target in ip_network((each.ip, each.prefix_length), strict=False), each.universal, each.preferred,
-        ),
-    )  # fmt: skip
-    return best.ip
-
-
-def decode_owner(frame: bytes, address: IPv4Address | IPv6Address) -> str:
-    """Return the MAC address that an ARP reply or neighbor advertisement gives for `address`; else ""."""
-    with suppress(BadFrame):
-        if isinstance(address, IPv4Address):
-            reply = arp.decode(frame)
-            if reply.sender_ip == address.packed and reply.operation == arp.Operation.REPLY:
-                return reply.sender_mac.hex(":")
-        else:
-            message = ndp.decode(frame)
-            if isinstance(message, ndp.NeighbourAdvertisement) and message.target == address.packed:
-                return (message.target_link_layer or message.ether_source).hex(":")
-    return ""

@@ -24,8 +24,9 @@ from crier_cli.common.command import print_document, run_subcommand
 from crier_cli.common.connection_flags import has_connection_flags
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.flags import Parser
-from crier_cli.common.output import MAX_TEXT, Output
+from crier_cli.common.output import Output
 from crier_cli.common.parsers import make_parser
+from crier_cli.common.streams import MAX_TEXT
 
 
 def _find_files(path: Path) -> Iterator[Path]:

@@ -5,25 +5,19 @@
 
 from __future__ import annotations
 
-import argparse
-import os
 import socket
 from collections.abc import Iterable
-from contextlib import closing
-from ipaddress import ip_address
-from typing import Final
+from functools import partial
 
 import trio
 
 from crier.inspect.local_probe import Answer
-from crier.net.lan_client import AddressQuery, hardware_address
+from crier.net.kernel_tables import list_neighbours
+from crier.net.lan_client import hardware_address
+from crier.net.responders import find_responders
 from crier_cli.common.command import CliError
+from crier_cli.common.early_results import EarlyResults
 from crier_cli.common.exit_status import Exit
-from speaker.controlplane.pages import path_check
-
-REQUESTS: Final = 2
-TIMEOUT: Final = 0.3
-"""Seconds to wait for replies after each request."""
 
 
 def require_raw_socket_on(interface: str | None) -> None:
@@ -42,13 +36,6 @@ def require_raw_socket_on(interface: str | None) -> None:
             raise CliError(Exit.NOT_FOUND, f"--lan: this machine has no interface {interface}") from None
 
 
-def may_test_as_client(options: argparse.Namespace) -> bool:
-    """Return whether `crier why` may send packets from this machine to a Service's addresses."""
-    # A pod is no client from outside: its node handles the connection without the LAN.
-    is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
-    return bool(options.lan) or not (options.no_client_test or is_in_pod)
-
-
 def may_send_frames(interface: str) -> bool:
     """Return whether this process may send Ethernet frames there.  A VPN's interface has no MAC address."""
     try:
@@ -57,27 +44,25 @@ def may_send_frames(interface: str) -> bool:
         return False
 
 
-async def read_neighbors() -> dict[str, str]:
+async def read_neighbors(early: EarlyResults) -> dict[str, str]:
     """Return this machine's neighbor table: the MAC address of each IP address."""
-    return await trio.to_thread.run_sync(path_check.neighbours)
+    try:
+        return await trio.to_thread.run_sync(early.take, "neighbors", list_neighbours)
+    except OSError:
+        return {}
 
 
 async def resolve_all(interface: str, addresses: Iterable[str]) -> tuple[Answer, ...]:
     """Resolve each address in turn.  Raises CliError if the interface cannot send frames."""
     require_raw_socket_on(interface)
-    return tuple([await resolve(interface, address) for address in addresses])
+    return tuple([await resolve(interface, address, EarlyResults()) for address in addresses])
 
 
-async def resolve(interface: str, address: str) -> Answer:
-    """Return all hosts that reply for an address.  The first reply does not end the wait for further ones."""
-    macs: set[str] = set()
+async def resolve(interface: str, address: str, early: EarlyResults) -> Answer:
+    """Return all hosts that reply for an address."""
+    query = interface, address
     try:
-        with closing(AddressQuery(interface, ip_address(address))) as query:
-            for _ in range(REQUESTS):
-                query.send()
-                with trio.move_on_after(TIMEOUT):
-                    while True:
-                        macs.add(await query.receive())
+        work = partial(find_responders, *query)
+        return Answer(address, await trio.to_thread.run_sync(early.take, query, work, abandon_on_cancel=True))
     except OSError as error:
         return Answer(address, (), error.strerror or str(error))
-    return Answer(address, tuple(sorted(macs)))

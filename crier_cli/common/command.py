@@ -12,6 +12,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, TextIO, TypeVar
 
 import msgspec
@@ -19,16 +20,17 @@ import trio
 
 from crier.diagnosis.message import to_json_type
 from crier.inspect.pod_client import PodClient, Via
-from crier.inspect.prefetch import Prefetched
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, LoginFailed, NotFound, Unavailable
 from crier.kube.transport import NoCluster
+from crier_cli.common.early_results import EarlyResults, EarlyTransport
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.flags import WATCH_INTERVAL, usual_namespace
-from crier_cli.common.login import connect
+from crier_cli.common.login import log_in
 from crier_cli.common.names import find_crier_namespace
-from crier_cli.common.output import CannotWrite, Output, Styled, Table, has_reader
+from crier_cli.common.output import Output, Styled, Table
 from crier_cli.common.progress import LINE, SHOW_AFTER, UPDATE_INTERVAL, waiting_for
+from crier_cli.common.streams import CannotWrite, has_reader
 
 VERSION: Final = "crier.dev/v1"
 """`apiVersion` of the JSON documents."""
@@ -55,8 +57,8 @@ class Command:
     """Text for the user.  It goes to standard output, or to standard error if a document is printed."""
     service_namespace: str = ""
     """The namespace of Services that -n selects; "" for all."""
-    prefetched: Prefetched = field(default_factory=Prefetched)
-    """The results of this machine's tests that `head_start.py` has started."""
+    early: EarlyResults = field(default_factory=EarlyResults)
+    """The results of the tests that `head_start.py` has started."""
 
     @property
     def namespace(self) -> str:
@@ -81,6 +83,9 @@ class Command:
         self.out.print_table(table)
 
 
+Work = Callable[[Command], Awaitable[Exit]]
+
+
 def build_document(kind: str, document: object) -> dict[str, Any]:
     """Return the fields of a dataclass, with `apiVersion` and `kind`."""
     fields = msgspec.to_builtins(document, enc_hook=to_json_type)
@@ -92,10 +97,12 @@ def print_document(kind: str, document: object, *, as_yaml: bool) -> None:
     Output(sys.stdout).print_document(build_document(kind, document), as_yaml=as_yaml)
 
 
-def run_subcommand(options: argparse.Namespace, prog: str, work: Callable[[Command], Awaitable[Exit]]) -> int:
+def run_subcommand(
+    options: argparse.Namespace, prog: str, work: Work, early: EarlyResults | None = None
+) -> int:
     """Connect to the cluster, run `work`, print its error if it fails, and return the exit status."""
     try:
-        return trio.run(_run, options, work)
+        return trio.run(_run, options, work, early or EarlyResults())
     except* (CliError, NoCluster, CannotWrite, ApiError, KeyboardInterrupt) as group:
         text, status = _describe(_first(group))
     if text:
@@ -103,11 +110,11 @@ def run_subcommand(options: argparse.Namespace, prog: str, work: Callable[[Comma
     return status
 
 
-async def _run(options: argparse.Namespace, work: Callable[[Command], Awaitable[Exit]]) -> int:
+async def _run(options: argparse.Namespace, work: Work, early: EarlyResults) -> int:
     async with trio.open_nursery() as nursery:
         if sys.stderr.isatty():
             nursery.start_soon(show_progress, sys.stderr)
-        status = await _connect_and_work(options, work)
+        status = await _connect_and_work(options, work, early)
         nursery.cancel_scope.cancel()
     return status
 
@@ -121,19 +128,22 @@ async def show_progress(terminal: TextIO) -> None:
             await trio.sleep(UPDATE_INTERVAL)
 
 
-async def _connect_and_work(options: argparse.Namespace, work: Callable[[Command], Awaitable[Exit]]) -> int:
+async def _connect_and_work(options: argparse.Namespace, work: Work, early: EarlyResults) -> int:
     with waiting_for("the credentials of your kubeconfig"):
-        api = await trio.to_thread.run_sync(connect, options, LINE.paused, abandon_on_cancel=True)
+        login = partial(early.take, "login", partial(log_in, options))
+        transport = await trio.to_thread.run_sync(login, abandon_on_cancel=True)
+    api = Api(EarlyTransport(transport, early), timeout=options.timeout)
     out = Output(sys.stderr if options.json else sys.stdout, color=not options.no_color)
     try:
         scope = await _apply_namespace(api, options)
         with closing(PodClient(api, options.namespace, Via(options.via), options.timeout)) as pods:
-            command = Command(options, api, pods, out, scope)
+            command = Command(options, api, pods, out, scope, early)
             LINE.pods = pods
             status = await (repeat(command, work) if options.watch else work(command))
     except* Unavailable as group:
         raise CliError(Exit.NO_CLUSTER, _explain_outage(api.transport.host, _first(group))) from None
     finally:
+        early.close()
         api.close()
     return status
 
@@ -159,7 +169,7 @@ async def _apply_namespace(api: Api, options: argparse.Namespace) -> str:
     return given
 
 
-async def repeat(command: Command, work: Callable[[Command], Awaitable[Exit]]) -> Exit:
+async def repeat(command: Command, work: Work) -> Exit:
     """Repeat `work` for --watch, also during an outage of the API server, until the output has no reader."""
     while has_reader(sys.stdout):
         if not command.options.json:
@@ -170,6 +180,7 @@ async def repeat(command: Command, work: Callable[[Command], Awaitable[Exit]]) -
             if group.subgroup(LoginFailed):
                 raise
             command.say(_explain_outage(command.api.transport.host, _first(group)))
+        command.early.close()
         with waiting_for(""):
             await trio.sleep(WATCH_INTERVAL)
     return Exit.OK

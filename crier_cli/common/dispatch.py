@@ -11,7 +11,6 @@ import argparse
 import importlib
 import os
 import sys
-from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
@@ -19,12 +18,12 @@ import crier
 from crier.ops.settings.flags import undo_typographic_dashes
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.flags import FLAGS_WITH_VALUE
-from crier_cli.common.output import CannotWrite, Output, replace_closed_streams
 from crier_cli.common.parsers import BUILDERS, make_parser
+from crier_cli.common.streams import CannotWrite, print_error, replace_closed_streams, write
 from crier_cli.common.subcommands import GROUPS, SUMMARIES
 
 WITH_HEAD_START: Final = ("status", "doctor", "why")
-"""The subcommands that `head_start.py` runs.  They have no `main`."""
+"""The subcommands whose tests `head_start.py` starts.  They have `show` instead of `main`."""
 
 
 def dispatch(arguments: list[str]) -> int:
@@ -37,7 +36,7 @@ def dispatch(arguments: list[str]) -> int:
     except KeyboardInterrupt:
         status = Exit.INTERRUPTED
     except CannotWrite as problem:
-        Output(sys.stderr).say(f"crier: {problem}")
+        print_error(f"crier: {problem}")
         status = Exit.WRONG
     except SystemExit as end:  # argparse has printed its help, or an error
         if not end.code:
@@ -52,10 +51,10 @@ def _flush(status: int) -> int:
     Otherwise Python prints a traceback at its end if the disk is full or the pipe is closed.
     """
     try:
-        Output(sys.stdout).write("")
+        write(sys.stdout, "")
     except CannotWrite as problem:
         if status == Exit.OK:
-            Output(sys.stderr).say(f"crier: {problem}")
+            print_error(f"crier: {problem}")
             return Exit.WRONG
     return status
 
@@ -76,26 +75,32 @@ def _run(arguments: list[str]) -> int:
         module_of("completion").complete_line()
     subcommand, rest = split_subcommand(undo_typographic_dashes(arguments))
     if arguments[:1] == ["--version"]:
-        Output(sys.stdout).say(crier.__version__)
+        write(sys.stdout, f"{crier.__version__}\n")
         return Exit.OK
     if not subcommand and {"-h", "--help"} & set(rest):
-        _usage(Output(sys.stdout))
+        write(sys.stdout, _format_usage())
         return Exit.OK
     if subcommand not in SUMMARIES:
-        errors = Output(sys.stderr)
         if subcommand:
-            errors.say(f"crier: there is no subcommand {subcommand}")
-        _usage(errors)
+            print_error(f"crier: there is no subcommand {subcommand}")
+        write(sys.stderr, _format_usage())
         return Exit.USAGE
     if subcommand in WITH_HEAD_START:
-        flags = make_parser(subcommand)
-        options = flags.parse_args(rest)
-        from crier_cli.common import head_start  # not for the help, because it needs networking libraries
-
-        return head_start.run(options, flags.prog, partial(module_of, subcommand))
+        return _run_with_head_start(subcommand, rest)
     if subcommand in BUILDERS and {"-h", "--help"} & set(rest):
         make_parser(subcommand).parse_known_args(rest)  # prints the help, and exits
     return int(module_of(subcommand).main(rest))
+
+
+def _run_with_head_start(subcommand: str, arguments: list[str]) -> int:
+    flags = make_parser(subcommand)
+    options = flags.parse_args(arguments)
+    from crier_cli.common import head_start  # not for the help, because it needs networking libraries
+
+    early = head_start.begin(options)
+    from crier_cli.common.command import run_subcommand
+
+    return run_subcommand(options, flags.prog, module_of(subcommand).show, early)
 
 
 def find_parser(subcommand: str) -> argparse.ArgumentParser:
@@ -110,15 +115,13 @@ def module_of(subcommand: str) -> Any:
     return importlib.import_module(".command", module.__name__) if is_package else module
 
 
-def _usage(out: Output) -> None:
-    out.say("usage: crier SUBCOMMAND [options]")
-    out.say()
-    out.say("`crier status` shows what is wrong in the cluster of your kubeconfig, and what to do.")
-    out.say("`crier why web` tests the Service web.")
+def _format_usage() -> str:
+    lines = [
+        "usage: crier SUBCOMMAND [options]",
+        "",
+        "`crier status` shows what is wrong in the cluster of your kubeconfig, and what to do.",
+        "`crier why web` tests the Service web.",
+    ]
     for title, group in GROUPS.items():
-        out.say()
-        out.say(f"{title}:")
-        for subcommand, summary in group.items():
-            out.say(f"  {subcommand:<16}{summary}")
-    out.say()
-    out.say("crier SUBCOMMAND --help shows the options of a subcommand.")
+        lines += ["", f"{title}:", *(f"  {name:<16}{summary}" for name, summary in group.items())]
+    return "\n".join([*lines, "", "crier SUBCOMMAND --help shows the options of a subcommand.", ""])

@@ -11,14 +11,19 @@ import os
 import sys
 from typing import Any, Final, NoReturn
 
+from crier_cli.common import streams
 from crier_cli.common.connection_flags import CONNECTION_FLAGS_WITH_VALUE, add_connection_flags
 from crier_cli.common.exit_status import Exit
-from crier_cli.common.output import Output
 from crier_cli.common.subcommands import SUMMARIES
 
 DEFAULT_NAMESPACE: Final = "metallb-system"
 WATCH_INTERVAL: Final = 5.0
 """Seconds between the end of one round of --watch and the start of the next."""
+SPEAKER_SELECTORS: Final = ("app=metallb,component=speaker", "app.kubernetes.io/component=speaker")
+"""Label selectors for the speakers, Crier's pods on the nodes.
+
+The controller is not searched for, because many other programs have a pod with that component label.
+"""
 FLAGS_WITH_VALUE: Final = frozenset(
     {"-o", "--output", "-n", "--namespace", "--via", "--timeout", *CONNECTION_FLAGS_WITH_VALUE}
 )
@@ -30,12 +35,13 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Print one line that names the flag and the mistake, and exit."""
-        Output(sys.stderr).say(f"{self.prog}: {message}")
+        streams.print_error(f"{self.prog}: {message}")
         raise SystemExit(Exit.USAGE)
 
     def print_help(self, file: Any = None) -> None:
-        """Print it with `Output`, because versions of argparse differ in what they do on a full disk."""
-        Output(file or sys.stdout).write(self.format_help())
+        """Print it with `streams.write`, because versions of argparse handle a full disk differently."""
+        streams.configure(stream := file or sys.stdout)
+        streams.write(stream, self.format_help())
 
 
 class _Format(argparse.Action):
@@ -113,3 +119,10 @@ def parse_seconds(text: str) -> float:
     if not 0 < number <= 86400:
         raise argparse.ArgumentTypeError(f"{text} is not between 0 and 86400 seconds")
     return number
+
+
+def may_test_as_client(options: argparse.Namespace) -> bool:
+    """Return whether `crier why` may send packets from this machine to a Service's addresses."""
+    # A pod is no client from outside: its node handles the connection without the LAN.
+    is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
+    return bool(options.lan) or not (options.no_client_test or is_in_pod)

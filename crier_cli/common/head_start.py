@@ -1,135 +1,163 @@
-"""Runs `crier status`, `doctor` and `why`, and starts their ARP and NDP requests before anything else.
+"""Starts the ARP and NDP requests of `crier status`, `doctor` and `why` before anything else.
 
 Such a request waits half a second for a second host that claims the address.  This time passes while the
-subcommand is imported, and reads the cluster.  So this module imports little, and only guesses what the
-subcommand will ask for.  A wrong guess costs a few ARP requests, and changes no result.
+subcommand is imported, and reads the cluster.  So this module imports little, not even trio, and works in
+threads.  It only guesses what the subcommand will ask for.  A wrong guess costs a few ARP requests, and
+changes no result.  The subcommand also reports all errors.
 """
 
 from __future__ import annotations
 
 import argparse
+import copy
+import socket
+import threading
 from collections.abc import Callable
-from contextlib import aclosing, suppress
+from concurrent.futures import CancelledError, Future
+from contextlib import suppress
 from functools import partial
 from ipaddress import ip_network
+from itertools import product
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-import trio
+import msgspec
 
+from bgp_lite.host.addresses import addresses
+from crier.inspect import pod_requests
 from crier.inspect.objects import ProgramPod
-from crier.inspect.pod_client import LAN_CHECKERS, STATUS_AFTER_ARP, Unreachable, make_test_path
-from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
-from crier.kube.errors import ApiError, Unavailable
+from crier.inspect.pod_requests import LAN_CHECKERS, STATUS_AFTER_ARP, TOKEN_REQUEST, VIEWER
+from crier.kube.access import NoCluster
+from crier.kube.errors import ApiError
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.annotations import NODE_ANNOTATION
-from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service
-from crier.kube.resources import PODS, SERVICES, Resource
-from crier_cli.common import address_query
-from crier_cli.common.command import Command, run_subcommand
-from crier_cli.common.exit_status import Exit
-from crier_cli.common.names import SPEAKER_SELECTORS
-from speaker.controlplane.pages import path_check
-from speaker.controlplane.pages.kernel_routes import read_routes
+from crier.kube.pages import Pager
+from crier.kube.resources import PODS, SERVICE_ACCOUNTS, SERVICES
+from crier.kube.transport import Transport
+from crier.net.kernel_tables import list_neighbours
+from crier.net.responders import find_responders
+from crier.ops.http.headers import OPTIONAL_QUERY, PROXIED_TOKEN
+from crier_cli.common.early_results import EarlyResults
+from crier_cli.common.flags import SPEAKER_SELECTORS, may_test_as_client, usual_namespace
+from crier_cli.common.login import log_in
 
 HEAD_START: Final = 0.1
-"""Longest time in seconds for which the import waits for the first requests, which it would slow down."""
+"""Longest time in seconds for which the imports wait for the first requests, which they would slow down."""
+TIMEOUT_FACTOR: Final = 3
+"""An early request gets so many times `--timeout`, so that the subcommand's own timeout comes first."""
+_ERRORS: Final = (
+    NoCluster,
+    ApiError,
+    msgspec.MsgspecError,
+    ValueError,
+    RecursionError,
+    OSError,
+    CancelledError,
+)
 
 
-def run(options: argparse.Namespace, prog: str, import_subcommand: Callable[[], Any]) -> int:
-    """Run the function `show` of the module that `import_subcommand` returns.  Return the exit status."""
-    return run_subcommand(options, prog, partial(_show, import_subcommand))
+class _Abilities(msgspec.Struct, frozen=True):
+    """A part of `SpeakerDocument`, whose module is slow to import."""
+
+    tests_half_open: bool = False
 
 
-async def _show(import_subcommand: Callable[[], Any], command: Command) -> Exit:
-    has_started = trio.Event()
-    start = _start_service_test if "service" in command.options else _start_arp_checks
-
-    async def start_checks() -> None:
-        with suppress(DecodeError):  # the subcommand reports the object
-            await start(command, nursery)
-        has_started.set()
-
-    command.prefetched.clear()  # of the last round of --watch
-    command.pods.prefetched.clear()
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(start_checks)
-        with trio.move_on_after(HEAD_START):
-            await has_started.wait()
-        module = await trio.to_thread.run_sync(import_subcommand, abandon_on_cancel=True)
-        await has_started.wait()
-        status: Exit = await module.show(command)
-        nursery.cancel_scope.cancel()
-    return status
+def begin(options: argparse.Namespace) -> EarlyResults:
+    """Log in, and start the requests in the background."""
+    early, options = EarlyResults(), copy.copy(options)  # the subcommand corrects the namespace in its own
+    login = early.start("login", partial(log_in, options))
+    _run_in_thread(lambda: HeadStart(options, login.result(), early).start_requests()).join(HEAD_START)
+    return early
 
 
-async def _start_arp_checks(command: Command, nursery: trio.Nursery) -> None:
-    for pod in (await _list_speakers(command))[:LAN_CHECKERS]:
-        _prefetch(command, nursery, pod, STATUS_AFTER_ARP, SpeakerDocument)
+def _run_in_thread(work: Callable[[], object]) -> threading.Thread:
+    def run() -> None:
+        with suppress(*_ERRORS):
+            work()
+
+    thread = threading.Thread(target=run, daemon=True)
+    thread.start()
+    return thread
 
 
-async def _start_service_test(command: Command, nursery: trio.Nursery) -> None:
-    """Let this machine, the likely owner of the Service's addresses and a few other speakers test it."""
-    namespace, _, name = command.options.service.rpartition("/")
-    found = await _read_page(command, SERVICES, namespace or None, field_selector=f"metadata.name={name}")
-    if len(found) != 1 or not any((service := Service.decode(found[0])).ingress_ips):
-        return
-    if address_query.may_test_as_client(command.options):
-        _start_resolving(command, nursery, service)
-    speakers, owner = await _list_speakers(command), service.annotations.get(NODE_ANNOTATION)
-    others = [pod for pod in speakers if pod.node != owner][:LAN_CHECKERS]
-    path = make_test_path(service.key, sends_datagrams=command.options.reach_application)
-    for pod in (pod for pod in speakers if pod.node == owner or pod in others):
-        _prefetch(command, nursery, pod, path, WhyDocument)
+class HeadStart:
+    """Finds the speakers and the Service, and starts their tests.  The methods block the thread."""
 
+    def __init__(self, options: argparse.Namespace, transport: Transport, early: EarlyResults) -> None:
+        self._options, self._transport, self._early = options, transport, early
+        self._token = self._namespace = ""
 
-def _prefetch(command: Command, nursery: trio.Nursery, pod: ProgramPod, path: str, form: type[Any]) -> None:
-    pods = command.pods
+    def start_requests(self) -> None:
+        if "service" not in self._options:
+            for pod in self._log_in_to_speakers()[:LAN_CHECKERS]:
+                self._start_fetching(pod, STATUS_AFTER_ARP)
+        elif (service := self._find_service()) and any(service.ingress_ips):
+            if may_test_as_client(self._options) and hasattr(socket, "AF_PACKET"):
+                self._start_resolving(service)
+            speakers, owner = self._log_in_to_speakers(), service.annotations.get(NODE_ANNOTATION)
+            others = [pod for pod in speakers if pod.node != owner][:LAN_CHECKERS]
+            for pod in (pod for pod in speakers if pod.node == owner or pod in others):
+                _run_in_thread(partial(self._start_service_test, pod, service))
 
-    async def fetch() -> object:
-        try:
-            if form is WhyDocument:  # the test of an older speaker would reach the application
-                status = await pods.fetch_now(pod, "/status#view=own", SpeakerDocument)
-                if not status.tests_half_open:
-                    return None
-            return await pods.fetch_now(pod, f"{path}#view=all", form)
-        except Unreachable as problem:
-            return problem
+    def _find_service(self) -> Service | None:
+        """Return the only Service with the name, or else the one in the namespace of -n."""
+        namespace, _, name = self._options.service.rpartition("/")
+        items = self._list(SERVICES.path(namespace or None), field_selector=f"metadata.name={name}")
+        found = list(map(Service.decode, items))
+        if len(found) > 1:
+            found = [each for each in found if each.namespace == self._options.namespace]
+        return found[0] if found else None
 
-    pods.prefetched.start(nursery, (pod.name, path), fetch)
+    def _start_resolving(self, service: Service) -> None:
+        """Send ARP or NDP requests for the addresses in a subnet that has this machine and the API server."""
+        self._early.start("neighbors", list_neighbours).result()  # the replies may change this table
+        api = list(parse_valid_addresses([urlsplit(self._transport.host).hostname or ""]))
+        for own, vip in product(addresses() if api else (), parse_valid_addresses(service.ingress_ips)):
+            subnet = ip_network((own.ip, own.prefix_length), strict=False)
+            if api[0] in subnet and vip in subnet:
+                query = socket.if_indextoname(own.index), str(vip)
+                with suppress(CancelledError):  # a second address in the same subnet
+                    self._early.start(query, partial(find_responders, *query))
 
-
-def _start_resolving(command: Command, nursery: trio.Nursery, service: Service) -> None:
-    """Send ARP or NDP requests for the addresses in a subnet that has this machine and the API server."""
-    command.prefetched.put("neighbors", path_check.neighbours())  # the replies may change this table
-    api = list(parse_valid_addresses([urlsplit(command.api.transport.host).hostname or ""]))
-    for route in (route for route in read_routes() if api and not route.gateway):
-        subnet = ip_network(route.network)
-        if subnet.prefixlen and api[0] in subnet and address_query.may_send_frames(route.interface):
-            for address in (each for each in parse_valid_addresses(service.ingress_ips) if each in subnet):
-                query = route.interface, str(address)
-                command.prefetched.start(nursery, query, partial(address_query.resolve, *query))
-
-
-async def _list_speakers(command: Command) -> list[ProgramPod]:
-    """Return the first ready speakers, by name."""
-    for labels in SPEAKER_SELECTORS:
-        if found := await _read_page(command, PODS, command.namespace, label_selector=labels):
-            return sorted(
-                (pod for pod in map(ProgramPod.decode, found) if pod.ready), key=lambda pod: pod.name
-            )
-    return []
-
-
-async def _read_page(
-    command: Command, kind: Resource, namespace: str | None, **selectors: Any
-) -> list[bytes]:
-    """Return the first objects of a list; none after an error that the subcommand reports itself."""
-    try:
-        async with aclosing(command.api.list_pages(kind, namespace=namespace, **selectors)) as pages:
-            return list(map(bytes, (await anext(pages)).items))
-    except Unavailable:
-        raise
-    except ApiError:
+    def _log_in_to_speakers(self) -> list[ProgramPod]:
+        """Get the token for the speakers.  Return the first ready ones, by name."""
+        if self._options.via != "proxy":
+            return []
+        namespaces = dict.fromkeys((self._options.namespace, usual_namespace()))  # -n may be the Service's
+        for namespace, labels in product(namespaces, SPEAKER_SELECTORS):
+            if pods := list(map(ProgramPod.decode, self._list(PODS.path(namespace), label_selector=labels))):
+                path = SERVICE_ACCOUNTS.path(namespace, VIEWER, "token")
+                response = self._start("POST", path, body=msgspec.json.encode(TOKEN_REQUEST)).result()
+                self._token, self._namespace = pod_requests.decode_token(response), namespace
+                return sorted((pod for pod in pods if pod.ready), key=lambda pod: pod.name)
         return []
+
+    def _start_service_test(self, pod: ProgramPod, service: Service) -> None:
+        path, headers = self._build_request(pod, "/status", "own")
+        status = self._transport.request("GET", path, headers=headers, timeout=self._options.timeout)
+        # The test of an older speaker would reach the application.
+        if msgspec.json.decode(status, type=_Abilities).tests_half_open:
+            sends_datagrams = self._options.reach_application
+            self._start_fetching(
+                pod, pod_requests.make_test_path(service.key, sends_datagrams=sends_datagrams)
+            )
+
+    def _start_fetching(self, pod: ProgramPod, page: str) -> None:
+        path, headers = self._build_request(pod, page, "all")
+        self._start("GET", path, headers=headers)
+
+    def _build_request(self, pod: ProgramPod, page: str, view: str) -> tuple[str, dict[str, str]]:
+        """Return the path and the headers of a request for a speaker's page."""
+        headers = {PROXIED_TOKEN: f"Bearer {self._token}", OPTIONAL_QUERY: f"view={view}"}
+        return pod_requests.make_proxy_path(self._namespace, pod, page), headers
+
+    def _start(self, method: str, path: str, **options: Any) -> Future[bytes]:
+        timeout = TIMEOUT_FACTOR * self._options.timeout
+        request = partial(self._transport.request, method, path, timeout=timeout, **options)
+        return self._early.start((method, path), request)
+
+    def _list(self, path: str, **selectors: Any) -> list[bytes]:
+        """Return the first objects of a list."""
+        pager = Pager(self._transport, path, timeout=self._options.timeout, **selectors)
+        return list(map(bytes, pager.fetch().items))

@@ -6,19 +6,20 @@ import argparse
 import os
 
 from crier.kube.access import NoCluster
-from crier.kube.client import Api
-from crier.kube.kubeconfig import LendTerminal, from_kubeconfig
+from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.transport import Transport
 from crier_cli.common.connection_flags import read_overrides
+from crier_cli.common.progress import LINE
 
 
-def connect(options: argparse.Namespace, lend_terminal: LendTerminal | None = None) -> Api:
+def log_in(options: argparse.Namespace, *, may_prompt: bool = True) -> Transport:
     """Log in to the cluster that the flags or the environment select.  Raises NoCluster."""
+    lend_terminal = LINE.paused if may_prompt else None
     try:
         access = from_kubeconfig(options.kubeconfig, options.context, read_overrides(options), lend_terminal)
     except NoCluster as problem:
         raise NoCluster(f"{_name_source(options)}: {problem}") from None
-    return Api(Transport(access), timeout=options.timeout)
+    return Transport(access)
 
 
 def _name_source(options: argparse.Namespace) -> str:

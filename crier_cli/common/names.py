@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 from collections.abc import Iterable
 from contextlib import aclosing, closing, suppress
-from typing import Final
 
 import msgspec
 import trio
@@ -14,13 +13,8 @@ from crier.kube.access import NoCluster
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden
 from crier.kube.resources import PODS, Resource
-from crier_cli.common.login import connect
-
-SPEAKER_SELECTORS: Final = ("app=metallb,component=speaker", "app.kubernetes.io/component=speaker")
-"""Label selectors for the speakers, Crier's pods on the nodes.
-
-The controller is not searched for, because many other programs have a pod with that component label.
-"""
+from crier_cli.common.flags import SPEAKER_SELECTORS
+from crier_cli.common.login import log_in
 
 
 class Name(msgspec.Struct, frozen=True):
@@ -47,7 +41,7 @@ async def list_names(
 def complete_names(options: argparse.Namespace, resource: Resource, namespace: str | None) -> list[Name]:
     """Return the names of objects for a shell's completion; none after an error."""
     try:
-        with closing(connect(options)) as api:
+        with closing(Api(log_in(options, may_prompt=False), timeout=options.timeout)) as api:
             return trio.run(list_names, api, resource, namespace)
     except (NoCluster, ApiError):
         return []

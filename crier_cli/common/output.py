@@ -1,22 +1,18 @@
 """Writes lines, tables and documents to standard output or standard error.
 
-Only this module and `progress.py` write to a terminal.  Most of what they print comes from the cluster, so
-every text passes `escape_and_cut`, and rich never reads a text as markup.
+Only this module, `streams.py` and `progress.py` write to a terminal.  Most of what they print comes from the
+cluster, so every text passes `escape_and_cut`, and rich never reads a text as markup.
 """
 
 from __future__ import annotations
 
-import errno
 import io
 import json
-import os
-import sys
 import time
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TextIO
-from weakref import WeakSet
 
 from rich.cells import cell_len
 from rich.console import Console, RenderableType, detect_legacy_windows
@@ -27,7 +23,8 @@ from rich.text import Text
 from crier.diagnosis.message import Message
 from crier.ops.remedies import Remedy
 from crier.ops.text import escape_and_cut
-from crier_cli.common import progress
+from crier_cli.common import streams
+from crier_cli.common.streams import MAX_TEXT
 
 PLAIN_WIDTH: Final = 132
 """Width of tables, in characters, if the output is not a terminal."""
@@ -38,15 +35,8 @@ GAP: Final = 2
 STATE_WIDTH: Final = 8
 """Width of a state such as "warning" before a finding."""
 MIN_TEXT_WIDTH: Final = 20
-MAX_TEXT: Final = 16384
-"""Longest cell or line, in characters."""
 CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
 ERASE_LAST_LINES: Final = "\r\x1b[{}A\x1b[J"
-_streams_without_reader: Final[WeakSet[TextIO]] = WeakSet()
-
-
-class CannotWrite(Exception):
-    """The output could not be written, for example because the disk is full."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,9 +87,7 @@ class Output:
     """
 
     def __init__(self, stream: TextIO, *, color: bool = True) -> None:
-        if isinstance(stream, io.TextIOWrapper):
-            # Some terminals lack UTF-8.  Scripts and units from Windows need the line endings of Linux.
-            stream.reconfigure(errors="backslashreplace", newline="\n")
+        streams.configure(stream)
         self._stream = stream
         self._is_new_page = False
         """True after `clear_before_next_write`, until the next `write` has cleared the screen."""
@@ -220,23 +208,13 @@ class Output:
 
         Raises CannotWrite, but not for standard error.
         """
-        progress.LINE.erase()
         if self._picture_height:
             text, self._picture_height = ERASE_LAST_LINES.format(self._picture_height) + text, 0
         if self._is_new_page:
             self._is_new_page = False
             can_clear = self._stream.isatty() and not detect_legacy_windows()
             text = f"{CLEAR_SCREEN if can_clear else ''}--- {time.strftime('%H:%M:%S')}\n{text}"
-        try:
-            self._stream.write(text)
-            self._stream.flush()
-        except OSError as error:
-            _discard(self._stream)
-            if isinstance(error, BrokenPipeError) or (sys.platform, error.errno) == ("win32", errno.EINVAL):
-                return  # the reader has closed the pipe
-            if self._stream is sys.stderr:
-                return  # there is no other place for the error
-            raise CannotWrite(f"cannot write the output: {error.strerror}") from None
+        streams.write(self._stream, text)
 
     def _render(self, renderable: RenderableType, *, soft_wrap: bool = False) -> None:
         with self._console.capture() as capture:
@@ -245,19 +223,6 @@ class Output:
         if not self._stream.isatty():
             text = "".join(f"{line.rstrip()}\n" for line in text.splitlines())  # rich fills lines with spaces
         self.write(text)
-
-
-def has_reader(stream: TextIO) -> bool:
-    """Return False if the stream was closed from the start, or if a write to it has failed."""
-    return stream not in _streams_without_reader
-
-
-def replace_closed_streams() -> None:
-    """Replace standard streams that the caller closed (`crier status >&-`), which Python sets to None."""
-    for name in ("stdout", "stderr"):
-        if getattr(sys, name) is None:
-            setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115
-            _streams_without_reader.add(getattr(sys, name))
 
 
 def _text(part: str | Styled) -> Text:
@@ -283,11 +248,3 @@ def _render_table(table: Table, widths: list[int]) -> RichTable:
     for row in table.rows:
         rich.add_row(*row)
     return rich
-
-
-def _discard(stream: TextIO) -> None:
-    """Send what `stream` still buffers, and everything after it, to /dev/null."""
-    _streams_without_reader.add(stream)
-    null = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(null, stream.fileno())
-    os.close(null)

@@ -50,7 +50,7 @@ async def show(command: Command) -> Exit:
     # If a VIP has moved in the middle of the tests, some results describe the old owner and some the new one.
     # The move may also have ended the fault, so test once more.
     if explanation.has_moved:
-        command.pods.prefetched.clear()
+        command.early.close()
         explanation = await _test_service(command)
     command.print_result("Why", explanation, render_all if command.options.all else render)
     return explanation.exit_status

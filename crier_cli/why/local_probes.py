@@ -17,7 +17,6 @@ import socket
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -31,14 +30,9 @@ from crier.inspect.local_probe import REACH_APPLICATION, Answer, ClientLocation,
 from crier.inspect.port_ranges import find_on_demand_ports, sort_main_ports_first
 from crier.kube.model.service import Service
 from crier.net import tcp_check
-from crier_cli.common.address_query import (
-    may_send_frames,
-    may_test_as_client,
-    read_neighbors,
-    require_raw_socket_on,
-    resolve,
-)
+from crier_cli.common.address_query import may_send_frames, read_neighbors, require_raw_socket_on, resolve
 from crier_cli.common.command import Command
+from crier_cli.common.flags import may_test_as_client
 from crier_cli.common.progress import waiting_for
 from crier_cli.why.client_location import Machine, find_location
 from speaker.controlplane.pages import lan_check
@@ -66,7 +60,7 @@ async def probe_from_this_machine(
         return ()
     # A stale entry in the neighbor table shows that this machine has missed a failover.  The tests would
     # correct the entry, so read the table first.
-    neighbors = await command.prefetched.take("neighbors", read_neighbors)
+    neighbors = await read_neighbors(command.early)
     machine = Machine(
         read_routes(), set(neighbors.values()), urlsplit(command.api.transport.host).hostname or ""
     )
@@ -118,8 +112,7 @@ async def _resolve(command: Command, cluster: ClusterState, test: LocalProbe) ->
     location = test.location
     if not location.interface or not may_send_frames(location.interface):
         return test
-    query = location.interface, test.address
-    answer = _name_nodes(cluster, await command.prefetched.take(query, partial(resolve, *query)))
+    answer = _name_nodes(cluster, await resolve(location.interface, test.address, command.early))
     # A node has replied, which proves that this machine is on the nodes' LAN.
     if any(answer.nodes):
         location = replace(location, doubt="")

@@ -26,7 +26,7 @@ from crier.diagnosis.history import list_moves
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.lan_document import LanDocument
-from crier.inspect.pod_client import LAN_CHECKERS, make_test_path
+from crier.inspect.pod_requests import LAN_CHECKERS, make_test_path
 from crier.inspect.speaker_documents import WhyDocument
 from crier.kube.model.service import Service
 from crier_cli.common.cluster import fetch_from_speakers

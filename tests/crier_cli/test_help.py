@@ -43,7 +43,7 @@ def test_the_help_and_a_tab_import_no_subcommand_and_no_networking_library(tmp_p
     modules = [name.split(".") for name in ran.stderr.split()]
     own = {name[1] for name in modules if name[0] == "crier_cli" and name[1:]}
     assert own == {"common", "completion", "main"}
-    slow = {"allocator", "lab", "speaker", "memberlist", "msgspec", "ssl", "trio", "urllib3", "yaml"}
+    slow = {"allocator", "lab", "speaker", "memberlist", "msgspec", "rich", "ssl", "trio", "urllib3", "yaml"}
     assert {name[0] for name in modules}.isdisjoint(slow)
     assert SUMMARIES.keys() - BUILDERS.keys() == {"decode", "demo"}
 

@@ -13,7 +13,7 @@ import atexit, signal, sys
 def interrupt(*_): signal.raise_signal(signal.SIGINT)
 class Finalizer: __del__ = interrupt
 class Descriptor: __set_name__ = interrupt
-sys.addaudithook(lambda event, details: event == "import" and details[0] == "rich" and {moment})
+sys.addaudithook(lambda event, details: event == "import" and details[0] == "argparse" and {moment})
 from crier_cli.main import main
 sys.exit(main())
 """

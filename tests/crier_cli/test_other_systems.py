@@ -12,7 +12,8 @@ from pathlib import PureWindowsPath
 import pytest
 
 from crier_cli import manifest
-from crier_cli.common.output import Output, Styled, has_reader
+from crier_cli.common.output import Output, Styled
+from crier_cli.common.streams import has_reader
 from tests.crier_cli.command import TIMEOUT, crier
 from tests.tools.other_systems import SYSTEMS, python_on
 

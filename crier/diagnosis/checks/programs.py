@@ -25,7 +25,7 @@ from crier.diagnosis.observer import read_kube_proxies
 from crier.diagnosis.scales import Severity
 from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
-from crier.inspect.pod_client import metrics_port_of
+from crier.inspect.pod_requests import metrics_port_of
 from crier.inspect.speaker_documents import PortCheck
 from crier.kube.model.annotations import ALERT_UNANNOUNCED
 from crier.kube.model.timestamps import format_time

@@ -36,9 +36,9 @@ from crier.net.lan_client import (
     AddressQuery,
     Syn,
     SynSender,
-    own_address,
 )
 from crier.net.neighbors import read_neighbor
+from crier.net.responders import own_address
 from crier.ops.http.server import Queried, Response
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.controlplane.pages.client_flows import read_client_flows

@@ -21,7 +21,8 @@ from rich.text import Text
 
 from crier_cli import main as main_module
 from crier_cli.common.exit_status import Exit
-from crier_cli.common.output import CannotWrite, Output, Styled, Table
+from crier_cli.common.output import Output, Styled, Table
+from crier_cli.common.streams import CannotWrite
 from tests.crier_cli.command import ARGUMENTS, CLUSTER_SUBCOMMANDS, CRIER, TIMEOUT, crier
 from tests.crier_cli.conftest import Stage
 

@@ -26,7 +26,7 @@ import trio
 
 from crier.net import arp, ndp
 from crier.net.ethernet import BROADCAST
-from crier.net.lan_client import decode_owner
+from crier.net.responders import decode_owner
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
 from lab.host import netns, run_directory

@@ -6,7 +6,7 @@ packets, and `responders(vip)` the speakers that reply to ARP.
 
 from __future__ import annotations
 
-from crier.inspect.pod_client import LAN_CHECKERS
+from crier.inspect.pod_requests import LAN_CHECKERS
 from speaker.dataplane.ownership.effects import AnnounceTakeover
 from speaker.ipc.messages import Vip
 from tests.speaker.speaker_simulation import SpeakerSimulation
