@@ -25,11 +25,12 @@ class SliceSummary(NamedTuple):
     def decode(cls, data: bytes) -> SliceSummary:
         """Decode the JSON of an EndpointSlice.  Raises DecodeError if it is invalid."""
         service, endpoints = decode_nodes(data)
-        pods = [each for each in endpoints if not (each.conditions and each.conditions.terminating)]
-        ready = [
-            pod.node_name or "" for pod in pods if not pod.conditions or pod.conditions.ready is not False
-        ]
-        return cls(service, PodNodes.of_nodes(ready, [pod.node_name or "" for pod in pods]))
+        pods = (
+            (each.node_name or "", not each.conditions or each.conditions.ready is not False)
+            for each in endpoints
+            if not (each.conditions and each.conditions.terminating)
+        )
+        return cls(service, PodNodes.of_pods(pods))
 
 
 class EndpointIndex:

@@ -6,7 +6,7 @@ VIP (`allocator/placement/move_timing.py`).  Speakers and the command `crier` fi
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from crier.kube.model.endpoints import EndpointSlice
@@ -32,8 +32,16 @@ class PodNodes(NamedTuple):
         return cls.combine(map(_summarize, slices))
 
     @classmethod
-    def of_nodes(cls, ready: Iterable[str], running: Collection[str]) -> PodNodes:
-        """Summarize one EndpointSlice.  The arguments have the node of each pod that is not terminating."""
+    def of_pods(cls, pods: Iterable[tuple[str, bool]]) -> PodNodes:
+        """Summarize one EndpointSlice from the node and the readiness of each pod that is not terminating."""
+        ready: set[str] = set()
+        running: list[str] = []
+        for node, is_ready in pods:
+            running.append(node)
+            if is_ready:
+                ready.add(node)
+            if len(ready) > 1:
+                break  # the pods are on several nodes, whatever follows
         first_ready, first_running = _first_two(ready), _first_two(running)
         # Equal tuples are stored once, because the controller keeps a summary of every EndpointSlice.
         return cls(
@@ -65,8 +73,8 @@ class PodNodes(NamedTuple):
 
 
 def _summarize(endpoint_slice: EndpointSlice) -> PodNodes:
-    pods = [endpoint for endpoint in endpoint_slice.endpoints if not endpoint.terminating]
-    return PodNodes.of_nodes((pod.node_name for pod in pods if pod.ready), [pod.node_name for pod in pods])
+    pods = (endpoint for endpoint in endpoint_slice.endpoints if not endpoint.terminating)
+    return PodNodes.of_pods((pod.node_name, pod.ready) for pod in pods)
 
 
 def _first_two(nodes: Iterable[str]) -> tuple[str, ...]:

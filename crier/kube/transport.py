@@ -186,7 +186,7 @@ class Stream:
         rest = bytearray()
         while True:
             try:
-                chunk = self._response.read1(_CHUNK)
+                chunk = self._response.read1(_CHUNK, decode_content=False)  # we accept no compression
             except urllib3.exceptions.ReadTimeoutError:
                 return
             except (urllib3.exceptions.HTTPError, OSError) as problem:

@@ -111,3 +111,10 @@ def test_the_controllers_short_decoding_finds_the_same_nodes_as_the_whole_one(en
     metadata = {"namespace": "a", "name": "web-1", "labels": {"kubernetes.io/service-name": "web"}}
     data = json.dumps({"metadata": metadata, "endpoints": endpoints}).encode()
     assert SliceSummary.decode(data) == ("a/web", PodNodes.of([EndpointSlice.decode(data)]))
+
+
+def test_the_summary_of_a_slice_reads_only_until_two_nodes_have_ready_pods() -> None:
+    pods = iter([("a", False), ("b", True), ("b", True), ("c", True), ("d", True)])
+    summary = PodNodes.of_pods(pods)
+    assert (summary.ready_node, summary.only_node, summary.has_replicas) == ("", "", True)
+    assert list(pods) == [("d", True)]

@@ -116,7 +116,7 @@ class _Events:
         watch.listen(self._wakeup.set)
         among.add(self)
 
-    def read1(self, _: int) -> bytes:
+    def read1(self, _: int, **__: bool) -> bytes:
         return in_trio(self._read)
 
     async def _read(self) -> bytes:
