@@ -45,6 +45,9 @@ MAX_SILENCE: Final = 100.0
 
 This does not count as a failure, because some API servers send nothing if nothing changes.
 """
+QUIET_WATCH_SHARE: Final = (0.85, 0.95)
+"""After a watch without data, the server must end the next one within this part of `MAX_SILENCE`.  That keeps
+the connection open, and saves both sides a TLS handshake."""
 LIST_TIMEOUT: Final = 30.0
 _SHORT_WATCH: Final = 1.0
 """A watch that ends within this many seconds without an event counts as a failure. The next one then starts
@@ -289,6 +292,8 @@ class _Watcher(Generic[T]):
         self._opened_at = 0.0
         self._confirmed_at = -math.inf
         """The time at which a watch has last received something, if there was no error since."""
+        self._was_quiet = False
+        """True if the last watch has ended after a long time without data."""
         self._newest_version = 0
         """The last version that the API has reported; 0 if there is none, or it is not a number."""
         self._decoder = EventDecoder(mirror.decode)
@@ -387,13 +392,14 @@ class _Watcher(Generic[T]):
             handle.abort()
             if monotonic() - self._opened_at >= min(_SHORT_WATCH, self._max_silence):
                 self.made_progress = True
+            self._was_quiet = monotonic() - max(self._opened_at, self._confirmed_at) > self._max_silence / 2
 
     def _read_events(self, handle: _StreamHandle, generation: int) -> None:
         query = {
             "watch": "true",
             "allowWatchBookmarks": "true",
             "resourceVersion": self._mirror.resource_version,
-            "timeoutSeconds": str(random.randint(*WATCH_SECONDS)),
+            "timeoutSeconds": str(max(1, int(self._choose_duration()))),
             **self._pager.selection,
         }
         stream = self._transport.stream(self._pager.path, query=query, timeout=self._max_silence)
@@ -413,6 +419,11 @@ class _Watcher(Generic[T]):
                     raise error
         finally:
             stream.close()
+
+    def _choose_duration(self) -> float:
+        if self._was_quiet:
+            return self._max_silence * random.uniform(*QUIET_WATCH_SHARE)
+        return random.uniform(*WATCH_SECONDS)
 
     def _opened(self) -> None:
         self._mirror.connected = True

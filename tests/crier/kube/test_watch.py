@@ -34,6 +34,7 @@ from crier.kube.model.service import Service
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NAMESPACES, SERVICES
 from crier.kube.selected_labels import SelectedLabels
+from crier.kube.transport import Transport
 from crier.kube.watch import MAX_DELETED, Mirror, watch
 from crier.kube.watch_events import Change, EventDecoder, version_number
 from crier.ops.clock import monotonic
@@ -284,10 +285,27 @@ async def test_a_quiet_watch_is_opened_again_without_delay(listed: list[str]) ->
     """An API server sends no bookmarks if its etcd sends no progress notifications."""
     async with open_watched(max_silence=10.0) as watched:
         await trio.sleep(201)
-        assert watched.faults.counted["watch namespaces"] == 21  # the first, and one every 10 s
+        assert watched.faults.counted["watch namespaces"] in range(
+            21, 27
+        )  # the first, and one every 8 to 10 s
         await watched.create("still-here")
         await watched.until_has("still-here")
         assert listed == [""]
+
+
+@on_virtual_clock
+async def test_only_after_a_silence_must_the_server_end_a_watch_early(monkeypatch) -> None:
+    """The client can end a watch only by closing its connection.  The API sends a bookmark at the end."""
+    durations, stream = [], Transport.stream
+
+    def record(transport, path, *, query, timeout):
+        durations.append(int(query["timeoutSeconds"]))
+        return stream(transport, path, query=query, timeout=timeout)
+
+    monkeypatch.setattr(Transport, "stream", record)
+    async with open_watched(max_silence=40.0):
+        await trio.sleep(85)
+    assert [seconds < 40 for seconds in durations] == [False, True, False]
 
 
 async def test_a_real_connection_without_data_is_opened_again(listed: list[str]) -> None:
