@@ -9,6 +9,7 @@ import ctypes
 import enum
 import errno
 import os
+import platform
 import struct
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +19,7 @@ Buffer: TypeAlias = "ctypes.Array[ctypes.c_char]"
 
 _SYSTEM_CALLS: Final = {"x86_64": 321, "aarch64": 280, "riscv64": 280}
 """The number of bpf(2) on each architecture."""
+_MACHINE: Final = platform.machine()
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 _ATTRIBUTES: Final = 96
 """Bytes that the kernel gets with each command.  Those that a command does not use must be 0."""
@@ -54,9 +56,9 @@ def make_attributes(layout: str, *values: int | bytes) -> Buffer:
 
 def call(command: Command, attributes: Buffer) -> int:
     """Run a command.  The kernel may write results into `attributes`."""
-    number = _SYSTEM_CALLS.get(os.uname().machine)
+    number = _SYSTEM_CALLS.get(_MACHINE)
     if number is None:
-        raise OSError(errno.ENOSYS, f"BPF on {os.uname().machine} is not supported")
+        raise OSError(errno.ENOSYS, f"BPF on {_MACHINE} is not supported")
     result: int = _libc.syscall(number, int(command), attributes, _ATTRIBUTES)
     if result < 0:
         code = ctypes.get_errno()

@@ -30,6 +30,6 @@ class HandshakeCounters:
                 self._ports_by_key = {port_key(port.address, "TCP", port.number): port for port in fitting}
                 program.write({"handshakes": dict.fromkeys(self._ports_by_key, b"")})
                 self._watched = ports
-            counters = program.read_handshakes() if ports else ()
+            counters = program.read_handshakes(self._ports_by_key)
             return {self._ports_by_key[key]: Tally(syns, syns - accepted) for key, syns, accepted in counters}
         return {}

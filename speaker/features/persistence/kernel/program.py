@@ -11,7 +11,7 @@ program records in the map `tests`.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from crier.net.ebpf.calls import Map, Program
@@ -43,6 +43,8 @@ WRITE_ORDER: Final = (
 """The maps that the speaker fills.  An entry refers only to maps that come earlier."""
 _WITH_HINTS: Final = frozenset({"vips", "ports", "senders", "untranslated"})
 """The maps from which the map `hints` is built, a prefilter that saves the program most look-ups."""
+MAX_SINGLE_LOOKUPS: Final = 16
+"""A batch visits all buckets of a hash table, even of an empty one.  So many lookups cost less."""
 _ONLY_KEY: Final = index_key(0)
 """The key in a map with one entry."""
 
@@ -216,13 +218,16 @@ class PersistenceProgram:
         }
         return others | {self.read_settings().node: Traffic(counters.own_connections, counters.own_packets)}
 
-    def read_handshakes(self) -> Iterator[tuple[bytes, int, int]]:
-        """Yield the key of each watched port, with the numbers of its clients' SYNs and of those accepted."""
+    def read_handshakes(self, keys: Collection[bytes]) -> Iterator[tuple[bytes, int, int]]:
+        """Yield each watched port that has had clients, with the numbers of SYNs and of those accepted."""
+        table = self.maps["handshakes"]
+        one_by_one = ((key, table.get(key) or b"") for key in keys)
+        batches = one_by_one if len(keys) <= MAX_SINGLE_LOOKUPS else table.read_batches()
         size = layout.PORT_KEY.size
-        for keys, values in self.maps["handshakes"].read_batches():
+        for found, values in batches:
             for at, (syns, accepted) in enumerate(layout.HANDSHAKES.iter_unpack(values)):
                 if syns:
-                    yield keys[at * size : (at + 1) * size], syns, accepted
+                    yield found[at * size : (at + 1) * size], syns, accepted
 
     def take_untranslated(self) -> dict[bytes, FlowKey]:
         """Return and clear the record of pods whose packets have left without egress SNAT.

@@ -5,12 +5,15 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from scapy.layers.inet import TCP
 
 from crier.inspect.move_tests import Tally
 from speaker.features.persistence.handshakes import HandshakeCounters
 from speaker.features.persistence.kernel.layout import Mode, Signal
+from speaker.features.persistence.kernel.program import MAX_SINGLE_LOOKUPS
 from speaker.ipc.messages import TcpPort
 from tests.speaker.features.persistence.offline_lan import OfflineConnection
 from tests.speaker.features.persistence.packets import PORTS, ip_to
@@ -40,6 +43,18 @@ def test_a_connection_counts_once_also_if_a_plugin_hides_the_replies(lan, vip, s
     connection.send(data=b"request")
     connection.reply()
     assert read() == Tally(tries=1, failures=0)
+
+
+@pytest.mark.parametrize(("count", "scans"), [(MAX_SINGLE_LOOKUPS, 0), (MAX_SINGLE_LOOKUPS + 1, 1)])
+def test_only_many_ports_are_read_with_a_scan_of_the_whole_table(lan, vip, count, scans, monkeypatch):
+    counters, program = HandshakeCounters(), lan["a"].program
+    ports = [TcpPort(vip, PORT + number) for number in range(count)]
+    counters.read(program, [])
+    counters.read(program, ports)
+    lan.connect(vip).send(data=b"request")
+    monkeypatch.setattr(table := program.maps["handshakes"], "read_batches", Mock(wraps=table.read_batches))
+    assert counters.read(program, ports) == {ports[0]: Tally(tries=1, failures=0)}
+    assert table.read_batches.call_count == scans
 
 
 def test_silence_and_a_reset_are_failures_and_a_repeated_syn_ack_is_no_further_success(lan, vip):
