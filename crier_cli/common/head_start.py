@@ -2,8 +2,8 @@
 
 Such a request waits half a second for a second host that claims the address.  This time passes while the
 subcommand is imported, and reads the cluster.  So this module imports little, not even trio, and works in
-threads.  It only guesses what the subcommand will ask for.  A wrong guess costs a few ARP requests, and
-changes no result.  The subcommand also reports all errors.
+threads.  It only guesses what the subcommand will ask for.  A wrong guess costs a few ARP requests and SYNs,
+and changes no result.  The subcommand also reports all errors.
 """
 
 from __future__ import annotations
@@ -45,16 +45,8 @@ from crier_cli.common.login import log_in
 HEAD_START: Final = 0.1
 """Longest time in seconds for which the imports wait for the first requests, which they would slow down."""
 TIMEOUT_FACTOR: Final = 3
-"""An early request gets so many times `--timeout`, so that the subcommand's own timeout comes first."""
-_ERRORS: Final = (
-    NoCluster,
-    ApiError,
-    msgspec.MsgspecError,
-    ValueError,
-    RecursionError,
-    OSError,
-    CancelledError,
-)
+"""An early request to a pod gets so many times `--timeout`, so that the subcommand's timeout comes first."""
+_BAD_RESPONSES: Final = (ApiError, msgspec.MsgspecError, ValueError, RecursionError)
 
 
 class _Abilities(msgspec.Struct, frozen=True):
@@ -73,7 +65,7 @@ def begin(options: argparse.Namespace) -> EarlyResults:
 
 def _run_in_thread(work: Callable[[], object]) -> threading.Thread:
     def run() -> None:
-        with suppress(*_ERRORS):
+        with suppress(NoCluster, OSError, CancelledError, *_BAD_RESPONSES):
             work()
 
     thread = threading.Thread(target=run, daemon=True)
@@ -128,7 +120,8 @@ class HeadStart:
         for namespace, labels in product(namespaces, SPEAKER_SELECTORS):
             if pods := list(map(ProgramPod.decode, self._list(PODS.path(namespace), label_selector=labels))):
                 path = SERVICE_ACCOUNTS.path(namespace, VIEWER, "token")
-                response = self._start("POST", path, body=msgspec.json.encode(TOKEN_REQUEST)).result()
+                body = msgspec.json.encode(TOKEN_REQUEST)
+                response = self._start("POST", path, body=body, timeout=self._options.timeout).result()
                 self._token, self._namespace = pod_requests.decode_token(response), namespace
                 return sorted((pod for pod in pods if pod.ready), key=lambda pod: pod.name)
         return []
@@ -136,16 +129,14 @@ class HeadStart:
     def _start_service_test(self, pod: ProgramPod, service: Service) -> None:
         path, headers = self._build_request(pod, "/status", "own")
         status = self._transport.request("GET", path, headers=headers, timeout=self._options.timeout)
-        # The test of an older speaker would reach the application.
-        if msgspec.json.decode(status, type=_Abilities).tests_half_open:
-            sends_datagrams = self._options.reach_application
-            self._start_fetching(
-                pod, pod_requests.make_test_path(service.key, sends_datagrams=sends_datagrams)
-            )
+        abilities = msgspec.json.decode(status, type=_Abilities)
+        # A guess must not reach an application, as datagrams and the test of an older speaker would.
+        if abilities.tests_half_open and not self._options.reach_application:
+            self._start_fetching(pod, pod_requests.make_test_path(service.key, sends_datagrams=False))
 
     def _start_fetching(self, pod: ProgramPod, page: str) -> None:
         path, headers = self._build_request(pod, page, "all")
-        self._start("GET", path, headers=headers)
+        self._start("GET", path, headers=headers, timeout=TIMEOUT_FACTOR * self._options.timeout)
 
     def _build_request(self, pod: ProgramPod, page: str, view: str) -> tuple[str, dict[str, str]]:
         """Return the path and the headers of a request for a speaker's page."""
@@ -153,8 +144,7 @@ class HeadStart:
         return pod_requests.make_proxy_path(self._namespace, pod, page), headers
 
     def _start(self, method: str, path: str, **options: Any) -> Future[bytes]:
-        timeout = TIMEOUT_FACTOR * self._options.timeout
-        request = partial(self._transport.request, method, path, timeout=timeout, **options)
+        request = partial(self._transport.request, method, path, **options)
         return self._early.start((method, path), request)
 
     def _list(self, path: str, **selectors: Any) -> list[bytes]:

@@ -106,10 +106,13 @@ async def test_status_gets_the_responses_and_the_errors_of_the_early_requests(be
         ("why web", False, "abce"),
         ("why -n default web", False, "abce"),
         ("why web", True, ""),
+        ("why web --reach-application", False, ""),
         ("why web --via node", False, ""),
     ],
 )
-async def test_why_asks_the_owner_and_three_others_unless_they_are_old(line, is_old, asked, begin):
+async def test_why_asks_the_owner_and_three_others_unless_that_reaches_the_application(
+    line, is_old, asked, begin
+):
     _, pods = begin(cluster := Cluster(is_old=is_old), line)
     assert cluster.checks == [(name, TEST) for name in asked]
     for _ in range(2):  # a repeated test is a new one
