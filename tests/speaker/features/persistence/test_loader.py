@@ -15,6 +15,7 @@ import os
 import subprocess
 import sys
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -235,3 +236,13 @@ def test_the_program_and_the_kubernetes_leases_divide_the_egress_ports_into_the_
 def test_the_object_files_and_the_layout_match_their_sources():
     done = subprocess.run([sys.executable, ROOT / "hack/bpf.py", "--check"], capture_output=True, text=True)
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
+
+
+def test_the_kernel_verifies_the_two_large_programs_only_once(monkeypatch):
+    verified = []
+    monkeypatch.setattr(libbpf, "load", partial(libbpf.load, on_verified=verified.append))
+    LoadedProgram("a", LINK).close()
+    assert sorted(each.name for each in verified if len(each.instructions) > 200) == [
+        "crier_egress",
+        "crier_ingress",
+    ]
