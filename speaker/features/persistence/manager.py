@@ -327,8 +327,7 @@ class ProgramManager:
         """Renew the lease, also while a long write is under way.  Never returns."""
         while True:
             self._renew()
-            self._writer.wake()  # some flags of VIPs depend on the time, and a failed write is repeated
-            now = trio.current_time()
+            self._writer.wake_if_outdated(now := trio.current_time())
             await trio.sleep_until(min(next_tick(now, RENEW_INTERVAL), self._lifecycle.next_deadline(now)))
 
     def _renew(self) -> None:

@@ -20,6 +20,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable
 from itertools import chain
+from typing import Final
 
 import trio
 
@@ -40,6 +41,9 @@ from speaker.ipc.messages import LanLink, Members
 from speaker.settings import Settings
 
 log = logs.get(__name__)
+
+REVIEW_INTERVAL: Final = 10.0
+"""Longest time in seconds between two rounds, because a VIP becomes settled as time passes."""
 
 
 class MapWriter:
@@ -67,6 +71,7 @@ class MapWriter:
         self._takes_new_flows = takes_new_flows
         self._sees_replies = sees_replies
         self._due = Wakeup()
+        self._polled_inputs: object = None
         # `connection_wait`: the seconds for which open connections wait for a silent node.
         self.paths = Paths(dataplane.hello.node, settings.connection_wait, random.SystemRandom())
         self.path_tests = PathTests(self.paths, dataplane, self.wake)
@@ -88,6 +93,14 @@ class MapWriter:
 
     def wake(self) -> None:
         self._due.set()
+
+    def wake_if_outdated(self, now: float) -> None:
+        """Start a round if an input without an event has changed.  Call it every second."""
+        bgp_vips = frozenset(self._list_bgp_vips())
+        inputs = bgp_vips, self._sees_replies(), self.paths.version, now // REVIEW_INTERVAL
+        if inputs != self._polled_inputs or self.balancer is not None:  # the shares have further inputs
+            self._polled_inputs = inputs
+            self.wake()
 
     def set_plan(self, plan: L2Plan) -> None:
         if self._plan is None or plan.grouped.nodes != self._plan.grouped.nodes:
@@ -188,6 +201,7 @@ class MapWriter:
                     await self._list_services(self._plan, self._steering)
                     links_written(await self._write(program))
             except OSError as problem:
+                self._polled_inputs = None  # so the write is repeated
                 done(problem)
             else:
                 done(None)

@@ -10,6 +10,7 @@ program records in the map `tests`.
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
@@ -55,6 +56,7 @@ def limit_rate(per_second: float, at_once: int) -> bytes:
     return Rate(interval, interval * at_once).pack()
 
 
+@functools.cache
 def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.Settings:
     """Return the settings of a program in standby.  docs/internals/persistence.md explains the limits.
 
