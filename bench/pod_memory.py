@@ -19,6 +19,7 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -47,6 +48,8 @@ from tests.manifests.render import kustomize
 NODE: Final = "node-1"
 MIB: Final = 1 << 20
 CGROUPS: Final = Path("/sys/fs/cgroup")
+EXIT_TIME: Final = 10.0
+"""Seconds for which a killed speaker may stay in its cgroup, while the kernel closes its sockets."""
 COMMANDS: Final = (("status",), ("why", "web", "--no-client-test"), ("doctor",))
 
 
@@ -85,6 +88,9 @@ def open_group() -> Iterator[Path]:
     try:
         yield group
     finally:
+        deadline = time.monotonic() + EXIT_TIME
+        while (group / "cgroup.procs").read_bytes() and time.monotonic() < deadline:
+            time.sleep(0.1)
         group.rmdir()
 
 
