@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import socket
 import sys
+from collections.abc import Callable
 from enum import IntEnum
+from functools import reduce
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Final, NamedTuple
 
@@ -46,9 +48,10 @@ NFTA_FIB_F_SADDR, NFTA_FIB_F_DADDR = 1, 2
 NFT_LOOKUP_F_INV, NFT_LIMIT_F_INV = 1, 1
 NFT_NG_RANDOM, NFT_BYTEORDER_HTON = 1, 1
 NFT_RT_NEXTHOP4, NFT_RT_NEXTHOP6 = 1, 2
-NFT_NAT_SNAT: Final = 0
+NFT_NAT_SNAT, NFT_NAT_DNAT = 0, 1
 NFPROTO_IPV4, NFPROTO_IPV6 = 2, 10
 TYPE_NFPROTO, TYPE_IPADDR, TYPE_IP6ADDR, TYPE_INET_SERVICE, TYPE_IFNAME = 2, 7, 8, 13, 41
+TYPE_INET_PROTOCOL, TYPE_MARK = 12, 19
 TYPE_BITS: Final = 6
 """The type of a concatenation has this many bits for the type of each part."""
 IFNAMSIZ: Final = 16
@@ -93,6 +96,11 @@ def ifname_key(name: str) -> bytes:
     return name.encode("utf-8", "replace")[: IFNAMSIZ - 1].ljust(IFNAMSIZ, b"\0")
 
 
+def concatenate_types(*types: int) -> int:
+    """Return the type of `A . B . C` from the types of its parts."""
+    return reduce(lambda left, right: left << TYPE_BITS | right, types)
+
+
 def _u32(value: int) -> bytes:
     return (value & 0xFFFF_FFFF).to_bytes(4, sys.byteorder)
 
@@ -106,9 +114,9 @@ def _expression(name: str, numbers: dict[int, int], *others: bytes) -> bytes:
 # ----------------------------------------------------------------------------------------------- selectors
 
 
-def meta(key: Meta) -> bytes:
+def meta(key: Meta, register: int = NFT_REG_1) -> bytes:
     """`meta KEY`."""
-    return _expression("meta", {NFTA_META_DREG: NFT_REG_1, NFTA_META_KEY: key})
+    return _expression("meta", {NFTA_META_DREG: register, NFTA_META_KEY: key})
 
 
 def _payload(base: int, offset: int, size: int, register: int = NFT_REG_1) -> bytes:
@@ -126,9 +134,21 @@ def daddr(family: Family) -> bytes:
     return _payload(NFT_PAYLOAD_NETWORK_HEADER, family.saddr_offset + family.size, family.size)
 
 
+def _register_after_address(family: Family) -> int:
+    """Return where the second part of a concatenation begins.  Each part takes whole registers of 32 bits."""
+    return NFT_REG32_00 + family.size // NFT_REG32_SIZE
+
+
+def daddr_l4proto_dport(family: Family) -> bytes:
+    """`ip daddr . meta l4proto . th dport`."""
+    register = _register_after_address(family)
+    dport = _payload(NFT_PAYLOAD_TRANSPORT_HEADER, _DPORT_OFFSET, 2, register + 1)
+    return daddr(family) + meta(Meta.L4PROTO, register) + dport
+
+
 def saddr_sport_dport(family: Family) -> bytes:
-    """`ip saddr . th sport . th dport`.  Each part begins at a new register of 32 bits."""
-    register = NFT_REG32_00 + family.size // NFT_REG32_SIZE
+    """`ip saddr . th sport . th dport`."""
+    register = _register_after_address(family)
     sport = _payload(NFT_PAYLOAD_TRANSPORT_HEADER, _SPORT_OFFSET, 2, register)
     return saddr(family) + sport + _payload(NFT_PAYLOAD_TRANSPORT_HEADER, _DPORT_OFFSET, 2, register + 1)
 
@@ -215,11 +235,20 @@ def sport_in(ports: range) -> bytes:
     return sport + _cmp(NFT_CMP_GTE, ports[0].to_bytes(2)) + _cmp(NFT_CMP_LTE, ports[-1].to_bytes(2))
 
 
-def daddr_in(network: IPv4Network | IPv6Network) -> bytes:
-    """`ip daddr NETWORK`."""
+def _address_in(select: Callable[[Family], bytes], network: IPv4Network | IPv6Network) -> bytes:
     family = FAMILIES[network.version]
     prefix = _bitwise_and(network.netmask.packed) + eq(network.network_address.packed)
-    return meta_nfproto(family) + daddr(family) + prefix
+    return meta_nfproto(family) + select(family) + prefix
+
+
+def saddr_in(network: IPv4Network | IPv6Network) -> bytes:
+    """`ip saddr NETWORK`."""
+    return _address_in(saddr, network)
+
+
+def daddr_in(network: IPv4Network | IPv6Network) -> bytes:
+    """`ip daddr NETWORK`."""
+    return _address_in(daddr, network)
 
 
 def tcp_flags_syn() -> bytes:
@@ -259,9 +288,14 @@ def fib_saddr_type_local() -> bytes:
     return _expression("fib", {NFTA_FIB_DREG: NFT_REG_1, **query}) + eq(RTN_LOCAL.to_bytes(4, sys.byteorder))
 
 
+def _numgen_random(modulus: int, register: int = NFT_REG_1) -> bytes:
+    return _expression(
+        "numgen", {NFTA_NG_DREG: register, NFTA_NG_MODULUS: modulus, NFTA_NG_TYPE: NFT_NG_RANDOM}
+    )
+
+
 def numgen_random(modulus: int, below: int) -> bytes:
     """`numgen random mod MODULUS < BELOW`."""
-    draw = {NFTA_NG_DREG: NFT_REG_1, NFTA_NG_MODULUS: modulus, NFTA_NG_TYPE: NFT_NG_RANDOM}
     # `cmp` compares bytes from the left, so the number must be big-endian first.
     hton = {
         NFTA_BYTEORDER_SREG: NFT_REG_1,
@@ -270,7 +304,7 @@ def numgen_random(modulus: int, below: int) -> bytes:
         NFTA_BYTEORDER_LEN: 4,
         NFTA_BYTEORDER_SIZE: 4,
     }
-    return _expression("numgen", draw) + _expression("byteorder", hton) + _cmp(NFT_CMP_LT, below.to_bytes(4))
+    return _numgen_random(modulus) + _expression("byteorder", hton) + _cmp(NFT_CMP_LT, below.to_bytes(4))
 
 
 def limit_rate_over(per_minute: int, burst: int) -> bytes:
@@ -343,6 +377,19 @@ def snat(address: IPv4Address | IPv6Address, ports: range) -> bytes:
         NFTA_NAT_REG_PROTO_MAX: NFT_REG_3,
     }
     return b"".join(_immediate(*each) for each in values.items()) + _expression("nat", nat)
+
+
+def dnat_at_random(family: Family, modulus: int, name: str) -> bytes:
+    """`dnat ip to ip daddr . meta l4proto . th dport . numgen random mod MODULUS map @NAME`."""
+    register = _register_after_address(family)
+    key = daddr_l4proto_dport(family) + _numgen_random(modulus, register + 2)
+    nat = {
+        NFTA_NAT_TYPE: NFT_NAT_DNAT,
+        NFTA_NAT_FAMILY: family.nfproto,
+        NFTA_NAT_REG_ADDR_MIN: NFT_REG_1,
+        NFTA_NAT_REG_PROTO_MIN: register,
+    }
+    return meta_nfproto(family) + key + _lookup(name, {NFTA_LOOKUP_DREG: NFT_REG_1}) + _expression("nat", nat)
 
 
 def fwd(neighbor: IPv4Address | IPv6Address) -> bytes:

@@ -23,7 +23,7 @@ NFTA_CHAIN_NAME, NFTA_CHAIN_HOOK, NFTA_CHAIN_TYPE = 3, 4, 7
 NFTA_HOOK_HOOKNUM, NFTA_HOOK_PRIORITY, NFTA_HOOK_DEV = 1, 2, 3
 NFTA_RULE_CHAIN, NFTA_RULE_EXPRESSIONS = 2, 4
 NFTA_SET_NAME, NFTA_SET_FLAGS, NFTA_SET_KEY_TYPE, NFTA_SET_KEY_LEN, NFTA_SET_DATA_TYPE = 2, 3, 4, 5, 6
-NFTA_SET_DESC, NFTA_SET_ID, NFTA_SET_TIMEOUT, NFTA_SET_USERDATA = 9, 10, 11, 13
+NFTA_SET_DATA_LEN, NFTA_SET_DESC, NFTA_SET_ID, NFTA_SET_TIMEOUT, NFTA_SET_USERDATA = 7, 9, 10, 11, 13
 NFTA_SET_DESC_SIZE: Final = 1
 NFTA_SET_ELEM_LIST_SET, NFTA_SET_ELEM_LIST_ELEMENTS = 2, 3
 NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_DATA, NFTA_SET_ELEM_FLAGS = 1, 2, 3
@@ -46,7 +46,6 @@ class SetFlag(IntFlag):
 
     INTERVAL = 0x4
     MAP = 0x8
-    """Here always a verdict map."""
     TIMEOUT = 0x10
     EVAL = 0x20
     """Rules add elements; `dynamic` in nft(8)."""
@@ -64,15 +63,19 @@ class SetType(NamedTuple):
     size: int = 0
     """Limit for the number of elements."""
     byteorder: int = BYTEORDER_BIG_ENDIAN
+    data_type: int = NFT_DATA_VERDICT
+    data_len: int = 0
+    """Type and length of a map's values.  Verdicts have no length."""
 
 
 class Element(NamedTuple):
-    """An element of a set.  In a verdict map, `code` and `chain` are its value."""
+    """An element of a set.  In a verdict map, `code` and `chain` are its value; in another map, `value`."""
 
     key: bytes
     code: Verdict | None = None
     chain: str = ""
     ends_interval: bool = False
+    value: bytes = b""
 
 
 class Set(NamedTuple):
@@ -200,7 +203,9 @@ def _encode_set_type(kind: SetType) -> Iterator[bytes]:
     yield number(NFTA_SET_FLAGS, kind.flags)
     yield number(NFTA_SET_KEY_TYPE, kind.key_type) + number(NFTA_SET_KEY_LEN, kind.key_len)
     if SetFlag.MAP in kind.flags:
-        yield number(NFTA_SET_DATA_TYPE, NFT_DATA_VERDICT)
+        yield number(NFTA_SET_DATA_TYPE, kind.data_type)
+    if kind.data_len:
+        yield number(NFTA_SET_DATA_LEN, kind.data_len)
     if kind.size:
         yield nest(NFTA_SET_DESC, number(NFTA_SET_DESC_SIZE, kind.size))
     if kind.timeout:
@@ -217,6 +222,9 @@ def _encode_elements(name: str, elements: Iterable[Element]) -> Iterator[bytes]:
 
 
 def _encode_element(element: Element) -> bytes:
-    value = b"" if element.code is None else verdict(NFTA_SET_ELEM_DATA, element.code, element.chain)
+    if element.code is not None:
+        value = verdict(NFTA_SET_ELEM_DATA, element.code, element.chain)
+    else:
+        value = data(NFTA_SET_ELEM_DATA, element.value) if element.value else b""
     flags = number(NFTA_SET_ELEM_FLAGS, NFT_SET_ELEM_INTERVAL_END) if element.ends_interval else b""
     return nest(NFTA_LIST_ELEM, data(NFTA_SET_ELEM_KEY, element.key), value, flags)

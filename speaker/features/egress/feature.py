@@ -35,6 +35,7 @@ from crier.kube.model.pool import PoolIndex
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import watch
 from crier.net import conntrack
+from crier.net.nftables import lease as table_lease
 from crier.net.nftables.ruleset import Table
 from crier.net.nftables.table import KernelTable
 from crier.ops import logs
@@ -262,7 +263,7 @@ class Egress(Feature):
             self._renewed_at = trio.current_time()
             with suppress(FileNotFoundError):
                 # The rules match only while this nftables set, whose elements time out, is not empty.
-                await trio.to_thread.run_sync(self._table.refill, rules.LEASE, rules.LEASE_ELEMENTS)
+                await trio.to_thread.run_sync(self._table.refill, table_lease.NAME, table_lease.ELEMENTS)
 
     async def _write_table(self) -> None:
         """Write the table, or remove it if no pod needs SNAT.  Record the result in `_written`."""

@@ -9,7 +9,7 @@ by its route.  That is harmless: only the default route is replaced, and the rou
 
 A `PodSnat` has a pod's VIP (`address`), and the networks that get SNAT (`destinations`; empty for all) or
 none (`exceptions`).  In a rule, `+` joins the matches and the action.  These sets come from `rules.py`:
-`LEASE`, which is empty once no speaker renews the table; `lans`, the LAN interfaces; and `inside-*`, the
+`lease`, which is empty once no speaker renews the table; `lans`, the LAN interfaces; and `inside-*`, the
 addresses of nodes and pods.
 """
 
@@ -20,10 +20,11 @@ from typing import TYPE_CHECKING, Final
 
 from crier.kube.model.addresses import Address
 from crier.net.nftables import expressions as nft
+from crier.net.nftables import lease
 from crier.net.nftables.attributes import Verdict
-from crier.net.nftables.expressions import FAMILIES, Meta
+from crier.net.nftables.expressions import FAMILIES
 from crier.net.nftables.ruleset import NF_INET_PRE_ROUTING, Element, Hook, Set, SetFlag, SetType, Table
-from speaker.features.egress.rules import LEASE, PodSnat, SnatPlan
+from speaker.features.egress.rules import PodSnat, SnatPlan
 from speaker.features.symmetric_routing.marks import FlowKind, Marks, RoutingMode
 
 if TYPE_CHECKING:
@@ -46,9 +47,7 @@ def add_gateway_marks(table: Table, wanted: SnatPlan, paths: Sequence[ReturnPath
     if not paths:
         return table
     sets, chains = dict(table.sets), dict(table.chains)
-    chains["gateways"] = (
-        nft.ct_state_new() + nft.meta(Meta.NFPROTO) + nft.in_set(LEASE) + nft.goto("new-flow"),
-    )
+    chains["gateways"] = (nft.ct_state_new() + lease.IS_VALID + nft.goto("new-flow"),)
     # A flow with DNAT is for a Service, and gets neither SNAT nor a mark.
     chains["new-flow"] = (nft.ct_status_dnat() + nft.ACCEPT,)
     vips = {each.address for each in wanted.pod_snats.values()}

@@ -30,6 +30,7 @@ from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address, Network
 from crier.net.nftables import expressions as nft
+from crier.net.nftables import lease
 from crier.net.nftables.attributes import Verdict
 from crier.net.nftables.expressions import FAMILIES, Family, Meta
 from crier.net.nftables.intervals import list_bounds, list_intervals
@@ -53,9 +54,6 @@ WAIT_TIME: Final = 30
 """Longest time in seconds for which the new flows of one source wait, unless the set `seen` is full."""
 SEEN_TIME: Final = 3600
 """An unknown source that has been silent for this many seconds waits again."""
-LEASE: Final = "lease"
-"""The set whose elements expire if no speaker renews them.  Then the table translates no new flow."""
-LEASE_ELEMENTS: Final = frozenset(Element(bytes([family.nfproto])) for family in FAMILIES.values())
 _WITH_PORTS: Final = (IPPROTO_TCP, IPPROTO_UDP, IPPROTO_SCTP)
 _BURST_RATE_DIVISOR: Final = 8
 """New flows count as a burst above this rate per minute: the ports outside the reserve, divided by this."""
@@ -149,11 +147,11 @@ class SnatPlan(NamedTuple):
 
 
 def build_table(wanted: SnatPlan, lease_time: int) -> Table:
-    """Return the table.  It translates new flows for `lease_time` seconds after `LEASE` was last filled."""
+    """Return the table.  It translates new flows for `lease_time` seconds after its lease was renewed."""
     boundary = wanted.boundary
     lans = frozenset(Element(nft.ifname_key(name)) for name in boundary.interfaces)
     sets = {
-        LEASE: Set(SetType(nft.TYPE_NFPROTO, 1, SetFlag.TIMEOUT, lease_time), LEASE_ELEMENTS),
+        lease.NAME: lease.make_set(lease_time),
         "lans": Set(SetType(nft.TYPE_IFNAME, nft.IFNAMSIZ, byteorder=BYTEORDER_HOST_ENDIAN), lans),
     }
     chains = {"outgoing": _OUTGOING}
@@ -209,7 +207,7 @@ def _list_boundary_elements(
 # -------------------------------------------------------------------------------------------------- chains
 
 _OUTGOING: Final = (
-    nft.meta(Meta.NFPROTO) + nft.not_in_set(LEASE) + nft.ACCEPT,
+    nft.meta(Meta.NFPROTO) + nft.not_in_set(lease.NAME) + nft.ACCEPT,
     nft.meta(Meta.OIFNAME) + nft.not_in_set("lans") + nft.ACCEPT,
     nft.ct_status_dnat() + nft.ACCEPT,  # it is for a Service
     *(nft.meta_nfproto(family) + nft.goto(family.name) for family in FAMILIES.values()),

@@ -24,6 +24,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.net import netlink
 from crier.net.conntrack import IPS_SEEN_REPLY, count_failed_inserts
+from crier.net.nftables import lease
 from crier.net.nftables.table import KernelTable
 from lab.host import netns, run_directory
 from speaker.features.egress import flows, rules
@@ -267,10 +268,10 @@ def test_a_source_waits_once_for_each_new_pod(network):
 def test_the_table_does_nothing_after_its_lease(network):
     """The *lease* is a set whose elements expire unless a speaker renews them."""
     network.write_table()
-    network.nft("flush", "set", "inet", "crier-test-egress", rules.LEASE)
+    network.nft("flush", "set", "inet", "crier-test-egress", lease.NAME)
     assert network.send(PODS[0])[0] == NODES[0]
     with closing(KernelTable("crier-test-egress")) as of_next_speaker:
-        network.inside(lambda: of_next_speaker.refill(rules.LEASE, rules.LEASE_ELEMENTS))
+        network.inside(lambda: of_next_speaker.refill(lease.NAME, lease.ELEMENTS))
     assert network.send(PODS[0])[0] == VIPS[0]
 
 
