@@ -145,6 +145,12 @@ NODE_ENTRIES: Final = FeatureEntry(
     safe_state="the known ports stay protected, and no further Service gets the node's own address",
     fallback="mark_ports_as_outdated",
 )
+DEAD_NODES: Final = FeatureEntry(
+    "avoidance of dead nodes",
+    "dead_nodes.feature:DeadNodeAvoidance",
+    is_configured=lambda situation: situation.settings.avoid_dead_nodes and situation.settings.membership,
+    safe_state="this node sends new connections to a dead node's pods until Kubernetes notices its death",
+)
 # Reports dead nodes, so that their pods leave the Services within seconds.
 POD_FAILOVER: Final = FeatureEntry(
     "pod failover",
@@ -186,6 +192,7 @@ DHCP: Final = FeatureEntry(
 )
 
 FEATURES: Final = (
+    DEAD_NODES,
     PERSISTENCE,
     HANDOVERS,
     SERVING,

@@ -61,6 +61,11 @@ class Installation:
         return f"{self.name}-egress"
 
     @property
+    def dead_nodes_table(self) -> str:
+        """The name of the nftables table that sends new flows past the pods of dead nodes."""
+        return f"{self.name}-dead-nodes"
+
+    @property
     def return_path_table(self) -> str:
         """The name of the nftables table that routes replies through the gateway of their request."""
         return f"{self.name}-return-path"

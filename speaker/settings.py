@@ -218,6 +218,12 @@ class Settings(CommonSettings):
         maximum=_DAY,
         help="limit in seconds for how long a node keeps its VIPs without its speaker; 0: no peer stands in",
     )
+    avoid_dead_nodes: bool = flags.switch(
+        "--avoid-dead-nodes",
+        env="CRIER_AVOID_DEAD_NODES",
+        default=True,
+        help="send new connections for VIPs past a dead node's pods, before Kubernetes notices its death",
+    )
     metallb_election: bool = flags.switch(
         "--metallb-election",
         env="CRIER_METALLB_ELECTION",

@@ -1,25 +1,26 @@
-"""Reads a kube-proxy's health, mode and metrics over HTTP.  Each request has a limit on time and size."""
+"""Reads a kube-proxy's health, configuration and metrics over HTTP, with limits on time and size."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 
 import h11
+import msgspec
 import trio
 
 from crier.net.tcp_check import LOOPBACK_ADDRESSES
 
 HEALTH_PORT: Final = 10256
 """The port at which kube-proxy says whether it works."""
-METRICS: Final = ("127.0.0.1", 10249)
-"""Address and port of kube-proxy's metrics server, which also serves `/proxyMode`."""
+METRICS_PORT: Final = 10249
+"""The port of kube-proxy's metrics server, which also serves `/proxyMode` and `/configz`."""
 TIMEOUT: Final = 1.0
 """Seconds for one request."""
 MAX_RESPONSE: Final = 4096
 MAX_METRICS: Final = 512 * 1024
-"""The bytes that are read of a response, and of the response for `/metrics`."""
+"""The bytes that are read of a response, and of those of the metrics server."""
 _NO_LOCAL_ENDPOINTS: Final = re.compile(r'"localEndpoints":\s*0\b')
 
 State: TypeAlias = Literal["works", "unhealthy", "silent", "absent"]
@@ -34,12 +35,29 @@ class Reply(NamedTuple):
     text: str = ""
 
 
+class _ModeWire(msgspec.Struct):
+    masqueradebit: Annotated[int, msgspec.Meta(ge=0, le=31)] = 14
+
+
+class _ConfigWire(msgspec.Struct):
+    """kube-proxy's configuration, in lower case: the case of its names depends on the version."""
+
+    mode: str = ""
+    iptables: _ModeWire = msgspec.field(default_factory=_ModeWire)
+    """It also counts for IPVS."""
+    nftables: _ModeWire = msgspec.field(default_factory=_ModeWire)
+
+
+class _ConfigzWire(msgspec.Struct):
+    config: _ConfigWire = msgspec.field(name="kubeproxy.config.k8s.io")
+
+
 async def http_get(host: str, port: int, path: str) -> Reply:
     """Send a GET request, and return the response after at most `TIMEOUT` seconds."""
     with trio.move_on_after(TIMEOUT):
         try:
             async with await trio.open_tcp_stream(host, port) as stream:
-                return await _get(stream, path, MAX_METRICS if path == "/metrics" else MAX_RESPONSE)
+                return await _get(stream, path, MAX_METRICS if port == METRICS_PORT else MAX_RESPONSE)
         except (OSError, trio.BrokenResourceError, h11.ProtocolError):
             return Reply("absent")
     return Reply("silent")
@@ -94,10 +112,20 @@ async def counts_no_local_endpoints(hosts: Iterable[str], port: int) -> bool:
 
 
 async def fetch_metrics() -> str:
-    return (await http_get(*METRICS, "/metrics")).text
+    return (await get_from_loopback(METRICS_PORT, "/metrics")).text
 
 
 async def kube_proxy_mode() -> str:
     """Return `iptables`, `ipvs` or `nftables`; "" if kube-proxy does not respond."""
-    response = await http_get(*METRICS, "/proxyMode")
+    response = await get_from_loopback(METRICS_PORT, "/proxyMode")
     return response.text[:32].strip() if response.state == "works" else ""
+
+
+async def fetch_masquerade_mark() -> int | None:
+    """Return the packet mark with which kube-proxy requests masquerading; None if no kube-proxy responds."""
+    response = await get_from_loopback(METRICS_PORT, "/configz")
+    try:
+        config = msgspec.json.decode(response.text.lower(), type=_ConfigzWire).config
+    except (msgspec.DecodeError, RecursionError):
+        return None
+    return 1 << (config.nftables if config.mode == "nftables" else config.iptables).masqueradebit

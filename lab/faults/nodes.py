@@ -13,6 +13,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
 from lab import illnesses
@@ -30,7 +31,9 @@ from lab.faults.steps import (
     run_suggested_command,
     serve_on,
 )
+from lab.host import netns
 from lab.illnesses import Illness
+from lab.node.datapath import put_metrics_page
 from lab.node.kubelet import CONTROLLER_POD, backend_pod, node_status, speaker_pod
 
 OTHER_PORT: Final = [{"name": "http", "port": 81, "targetPort": 8080}]
@@ -157,24 +160,18 @@ def imitate_ipvs(stage: Stage) -> None:
 
     Also serve `/proxyMode`, where kube-proxy reports its mode.
     """
-    directory = stage.cluster.run.directory / "ipvs"
-    directory.mkdir(exist_ok=True)
-    (directory / "proxyMode").write_text("ipvs", encoding="ascii")
-    command = [sys.executable, "-m", "http.server", "--bind=127.0.0.1", f"--directory={directory}", "10249"]
     vips = [*stage.addresses("web"), *stage.addresses("voice")]
     for name, host in stage.lan.nodes.items():
         for vip in vips:
             stage.run(name, f"ip address add {vip}/32 dev lo")
-        stage.cluster.processes.start(f"ipvs-{name}", command, namespace=host.netns)
+        netns.inside(host.netns, partial(put_metrics_page, "/proxyMode", "ipvs"))
 
 
 def stop_imitating_ipvs(stage: Stage) -> None:
-    for name in stage.lan.nodes:
+    for name, host in stage.lan.nodes.items():
         for vip in (*stage.addresses("web"), *stage.addresses("voice")):
             stage.run(name, f"ip address delete {vip}/32 dev lo")
-        process = stage.process(f"ipvs-{name}")
-        process.expected = True
-        process.kill_tree()
+        netns.inside(host.netns, partial(put_metrics_page, "/proxyMode", ""))
 
 
 def start_other_load_balancer(stage: Stage) -> None:

@@ -19,10 +19,12 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import closing
 from dataclasses import dataclass
+from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from ipaddress import ip_address
-from typing import Any, Final, NoReturn
+from typing import Any, ClassVar, Final, NoReturn
 
 from lab.node.conntrack import Endpoint, IPAddress, delete_udp_flows
 from lab.rest import Object, Rest, add_api_flags, api_of
@@ -37,6 +39,8 @@ BATCH_DELAY: Final = 0.02
 RETRY: Final = 1.0
 HEALTH: Final = ("0.0.0.0", 10256)
 """Address and port on which kube-proxy says whether it works.  By default, other nodes reach it, too."""
+METRICS: Final = ("127.0.0.1", 10249)
+"""Address and port of kube-proxy's metrics server, which also shows its configuration."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -285,8 +289,35 @@ class _Health(BaseHTTPRequestHandler):
         pass
 
 
+class _Metrics(_Health):
+    """Serves the pages of kube-proxy's metrics server that the lab needs.  A test can PUT further ones."""
+
+    pages: ClassVar = {"/configz": b'{"kubeproxy.config.k8s.io": {"iptables": {"masqueradeBit": 14}}}'}
+
+    def do_GET(self) -> None:
+        page = self.pages.get(self.path, b"")
+        self.send_response(200 if page else 404)
+        self.end_headers()
+        self.wfile.write(page)
+
+    def do_PUT(self) -> None:
+        self.pages[self.path] = self.rfile.read(int(self.headers["Content-Length"]))
+        super().do_GET()
+
+
+def put_metrics_page(path: str, text: str) -> None:
+    """Let the imitation in this network namespace serve a page.  "" removes it."""
+    with closing(HTTPConnection(*METRICS, timeout=RETRY * 10)) as connection:
+        connection.request("PUT", path, text)
+        connection.getresponse()
+
+
+def _start_server(place: tuple[str, int], handler: type[BaseHTTPRequestHandler]) -> None:
+    threading.Thread(target=lambda: HTTPServer(place, handler).serve_forever(), daemon=True).start()
+
+
 def start_health_server() -> None:
-    threading.Thread(target=lambda: HTTPServer(HEALTH, _Health).serve_forever(), daemon=True).start()
+    _start_server(HEALTH, _Health)
 
 
 def main(argv: list[str] | None = None) -> NoReturn:
@@ -296,6 +327,7 @@ def main(argv: list[str] | None = None) -> NoReturn:
     options = parser.parse_args(argv)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     start_health_server()
+    _start_server(METRICS, _Metrics)
     _serve(FrontendWatch(options.node, api_of(options)))
 
 

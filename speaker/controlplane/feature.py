@@ -22,6 +22,7 @@ from crier.inspect.move_tests import Tally, Verdict
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.endpoints import EndpointNodes
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import PoolObject, ResolvePools
@@ -60,6 +61,10 @@ class ClusterObjects(Protocol):
 
     @property
     def nodes(self) -> Watched[Node]: ...
+    @property
+    def services(self) -> Watched[Service]: ...
+    @property
+    def slices(self) -> Watched[EndpointNodes]: ...
     @property
     def pools(self) -> Watched[PoolObject]: ...
     @property

@@ -88,6 +88,22 @@ def drains(survey: Survey) -> Iterator[Finding]:
             )
 
 
+@check("dead-nodes")
+def pods_are_avoided(survey: Survey) -> Iterator[Finding]:
+    """Report the nodes whose pods get no new connections for VIPs, although Kubernetes calls them ready."""
+    nodes, services = sorted(survey.avoided_nodes), sorted(survey.avoiding_services)
+    if nodes:
+        yield Finding(
+            "warning",
+            f"new connections avoid the pods on {short_list(nodes)}",
+            advise_checking_kubelet(nodes[0]),
+            (*make_subjects("Service", *services), *make_subjects("Node", *nodes)),
+            grade="seen",
+            evidence="the speakers find the node silent, hanging or rebooting, but it still has ready"
+            f" endpoints of {short_list(services)}",
+        )
+
+
 @check("pod-failover")
 def down(survey: Survey) -> Iterator[Finding]:
     """Report the nodes that most speakers consider dead.  The text says what the controller has done."""

@@ -147,8 +147,11 @@ def _find_affected_services(survey: Survey, dead: Container[str]) -> Iterator[st
     for key in sorted({key for vip in survey.vips for key in vip.services}):
         pods = [pod for each in slices.get(key, ()) for pod in each.endpoints]
         lost = [pod for pod in pods if pod.node_name in dead]
-        # With the policy Cluster, other nodes send connections to a pod until it is marked unready.
-        is_in_use = not survey.cluster.services[key].has_local_policy and any(pod.ready for pod in lost)
+        # With the policy Cluster, kube-proxy sends connections to a pod until it is marked unready.
+        avoided = survey.avoided_nodes if key in survey.avoiding_services else ()
+        is_in_use = not survey.cluster.services[key].has_local_policy and any(
+            pod.ready and pod.node_name not in avoided for pod in lost
+        )
         if lost and (is_in_use or len(lost) == len(pods)):
             yield key
 

@@ -45,6 +45,10 @@ class Survey:
         self.nodes = node_lines(cluster, self.vips)
         """A table row for each node, with what the speakers report.  `cluster.nodes` has the Node objects."""
         self.pools = pool_lines(cluster)
+        avoided = [document.avoided_pods for document in cluster.speaker_reports.values()]
+        self.avoided_nodes = {node for each in avoided for node in each.nodes}
+        self.avoiding_services = {service for each in avoided for service in each.services}
+        """The dead nodes whose pods get no new connections from the speakers, and the pods' Services."""
 
     def speaker_pod(self, node: str) -> str:
         """Return the name of the speaker's pod on a node; "" if it has none."""

@@ -1,7 +1,7 @@
 """Decodes EndpointSlices: the endpoints of a Service, with their nodes and states.
 
 `EndpointSlice` has all that the command `crier` needs.  `EndpointNodes` is a much smaller form for the
-speakers, which only need to know on which nodes a Service has pods.  The controller needs as little, and also
+speakers, which mostly need to know on which nodes a Service has pods.  The controller needs only that, and
 uses `decode_nodes`.
 
 The `...Wire` structs mirror the API's JSON, with only the fields that are needed.
@@ -19,9 +19,11 @@ import msgspec
 
 from crier.kube.model import wire
 from crier.kube.model.errors import DecodeError
+from crier.kube.model.ready_pods import HintsWire, ReadyPods, hash_port, read_pod
 from crier.kube.model.wire import MetaWire, Namespaced
 
 SERVICE_LABEL: Final = "kubernetes.io/service-name"
+_MAX_PORT: Final = 65535
 
 
 class _ConditionsWire(msgspec.Struct, frozen=True, gc=False):
@@ -34,6 +36,7 @@ class _EndpointWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
     addresses: tuple[str, ...] | None = None
     node_name: str | None = None
     conditions: _ConditionsWire | None = None
+    hints: HintsWire | None = None
 
 
 class _PortWire(msgspec.Struct, frozen=True, gc=False):
@@ -139,7 +142,7 @@ def _endpoint(entry: _EndpointWire) -> Endpoint:
 
 
 class _NodeWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
-    """The fields of an endpoint that speakers and the controller use."""
+    """The fields of an endpoint that the controller uses."""
 
     node_name: str | None = None
     conditions: _ConditionsWire | None = None
@@ -162,16 +165,26 @@ class _NodesWire(msgspec.Struct, frozen=True):
     endpoints: tuple[_NodeWire, ...] | None = None
 
 
+class _PodsWire(msgspec.Struct, frozen=True):
+    metadata: _NodesMetaWire
+    endpoints: tuple[_EndpointWire, ...] | None = None
+    ports: tuple[_PortWire, ...] | None = None
+
+
 _NODES: Final = msgspec.json.Decoder(_NodesWire)
+_PODS: Final = msgspec.json.Decoder(_PodsWire)
 
 
 def decode_nodes(data: bytes) -> tuple[str, tuple[_NodeWire, ...]]:
     """Return an EndpointSlice's Service or "", and its endpoints without addresses.  Raises DecodeError."""
     decoded = wire.decode(_NODES, data)
-    meta, service = decoded.metadata, decoded.metadata.labels.service if decoded.metadata.labels else ""
+    return _read_service_key(decoded.metadata), decoded.endpoints or ()
+
+
+def _read_service_key(meta: _NodesMetaWire) -> str:
     if not meta.name or not meta.namespace:
         raise DecodeError("metadata.name or metadata.namespace is missing")
-    return f"{meta.namespace}/{service}" if service else "", decoded.endpoints or ()
+    return f"{meta.namespace}/{meta.labels.service}" if meta.labels and meta.labels.service else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,7 +192,7 @@ class EndpointNodes:
     """The nodes of the endpoints in an EndpointSlice, in little memory.
 
     Users can create EndpointSlices with 1,000 endpoints on nodes that do not exist, with names of 253
-    letters. Each speaker has a copy of all EndpointSlices. So this has only 8 bytes for each endpoint.
+    letters. Each speaker has a copy of all EndpointSlices. So this has 8 bytes for each node's name.
     """
 
     service_key: str
@@ -197,22 +210,33 @@ class EndpointNodes:
 
     Its pod may still have open connections.
     """
+    ready_pods: bytes = b""
+    """The addresses and ports of the ready endpoints, for `ReadyPods.unpack`."""
 
     @classmethod
     def decode(cls, data: bytes) -> EndpointNodes:
         """Decode the JSON of an EndpointSlice. Raises DecodeError if it is invalid."""
-        service_key, endpoints = decode_nodes(data)
+        decoded = wire.decode(_PODS, data)
         ready, draining, unready = array("q"), array("q"), array("q")
-        for entry in endpoints:
+        pods = []
+        for entry in decoded.endpoints or ():
             if entry.conditions is None or entry.conditions.ready is not False:
                 ready.append(hash(entry.node_name or ""))
+                if entry.addresses:  # kube-proxy uses only the first
+                    pods.append(read_pod(entry.addresses[0], entry.node_name or "", entry.hints))
             elif entry.conditions.serving:
                 draining.append(hash(entry.node_name or ""))
             else:
                 unready.append(hash(entry.node_name or ""))
+        ports = {
+            hash_port(each.name, each.protocol): each.port
+            for each in decoded.ports or ()
+            if each.port and 0 < each.port <= _MAX_PORT
+        }
         return cls(
-            service_key=service_key,
+            service_key=_read_service_key(decoded.metadata),
             ready=array("q", sorted(ready)).tobytes(),
             draining=array("q", sorted(draining)).tobytes(),
             unready=array("q", sorted(unready)).tobytes(),
+            ready_pods=ReadyPods(ports, pods).pack(),
         )

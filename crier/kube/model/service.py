@@ -13,7 +13,8 @@ for that does a speaker need the selector.  Of the annotations, `keep_declared` 
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from array import array
+from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
@@ -28,6 +29,7 @@ from crier.kube.model.annotations import read_value
 from crier.kube.model.avoided_nodes import AvoidedNode, parse_avoided
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.field_managers import is_pinned_by_user, list_managers
+from crier.kube.model.ready_pods import hash_port
 from crier.kube.model.wire import NO_LABELS, Namespaced, select_labels
 
 _NULL: Final = msgspec.Raw(b"null")
@@ -60,8 +62,13 @@ class _SpecWire(msgspec.Struct, frozen=True, rename="camel"):
     """The JSON of the ports.  There can be many thousands, so they are decoded only if they are needed."""
 
 
-class _IngressWire(msgspec.Struct, frozen=True, gc=False):
+class _IngressWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
     ip: str | None = None
+    ip_mode: str | None = None
+
+
+class _ProxyLabelWire(msgspec.Struct, frozen=True, gc=False):
+    proxy: str | None = msgspec.field(default=None, name="service.kubernetes.io/service-proxy-name")
 
 
 class _LoadBalancerWire(msgspec.Struct, frozen=True):
@@ -92,6 +99,7 @@ class _ServiceWire(msgspec.Struct, frozen=True):
 
 _DECODER: Final = msgspec.json.Decoder(_ServiceWire)
 _LABELS: Final = msgspec.json.Decoder(dict[str, str] | None)
+_PROXY_LABEL: Final = msgspec.json.Decoder(_ProxyLabelWire | None)
 _PORTS: Final = msgspec.json.Decoder(tuple[_PortWire, ...] | None)
 _RANGES: Final = msgspec.json.Decoder(tuple[str, ...] | None)
 MAX_SHARED_PORTS: Final = 2000
@@ -163,6 +171,10 @@ class Service(Namespaced):
     """Their networks.  Speakers have only the first ones, and the controller has none."""
     selector: Mapping[str, str] = field(default=NO_LABELS)
     ports: tuple[ServicePort, ...] = ()
+    port_hashes: bytes = b""
+    """For speakers: `hash_port` of each of the `ports` in 64 bits, which takes less memory than its name."""
+    has_other_proxy: bool = False
+    """For speakers: True if kube-proxy ignores its VIPs, because of a label or of their `ipMode`."""
     unshared_ports: tuple[ServicePort, ...] = ()
     """`decode_for_controller` puts the ports here instead if the Service does not share its address.  Then
     they only decide whether the Service may have a node's own address."""
@@ -292,7 +304,7 @@ class Service(Namespaced):
                     port.node_port or 0,
                     port.target_port or 0,
                 )
-                for port in wire.decode(_PORTS, spec.ports) or ()
+                for port in _decode_ports(spec)
             ),
             tcp_ports=_list_tcp_ports(spec),
             labels=wire.decode(_LABELS, meta.labels) or NO_LABELS,
@@ -307,8 +319,8 @@ class Service(Namespaced):
 
         A change of any other field, such as the resourceVersion, gives an equal result and causes no work.
 
-        `with_ports` also keeps the ports and the source ranges.  Speakers need them only for connection
-        persistence, which keeps connections open when an address moves.
+        `with_ports` also keeps the ports and the source ranges.  Speakers need them only to keep
+        connections open when an address moves, and to avoid the pods of dead nodes.
         `with_history` keeps the last moves, for the status page.
         """
         meta, spec, status = _decode(data)
@@ -316,13 +328,16 @@ class Service(Namespaced):
             return cls(namespace=meta.namespace, name=meta.name, type=sys.intern(spec.type or "ClusterIP"))
         has_egress = known_annotations.EGRESS_ANNOTATION in (meta.annotations or ())
         service = _decode_bounded_fields(meta, spec, status)
+        ports = _decode_ports(spec) if with_ports else ()
         return replace(
             service,
             cluster_ips=(),
             selector=_limit_selector(spec.selector or NO_LABELS) if has_egress else NO_LABELS,
             history=service.history if with_history else "",
             resource_version="",
-            ports=_list_interned_ports(spec) if with_ports else (),
+            ports=_intern_ports(ports),
+            port_hashes=array("q", (hash_port(port.name, port.protocol) for port in ports)).tobytes(),
+            has_other_proxy=_has_other_proxy(meta, status),
             source_ranges=_limit_ranges(spec) if with_ports else (),
             tcp_ports=_list_tcp_ports(spec),
             labels=_select(meta, labels),
@@ -343,7 +358,7 @@ class Service(Namespaced):
         if not service.is_load_balancer:
             return replace(service, external_ips=external_ips, annotations=annotations or NO_LABELS)
         # One port more than the limit is kept, to show that the limit is exceeded.
-        ports = _list_interned_ports(spec)[: MAX_SHARED_PORTS + 1]
+        ports = _intern_ports(_decode_ports(spec))[: MAX_SHARED_PORTS + 1]
         may_share = bool(
             known_annotations.read_with_either_prefix(annotations, known_annotations.ALLOW_SHARED_IP)
         )
@@ -377,7 +392,6 @@ def _list_cluster_ips(spec: _SpecWire) -> tuple[str, ...]:
 
 def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire) -> Service:
     """Return the Service with the fields whose size the API server limits."""
-    ingress = (status.load_balancer.ingress if status.load_balancer else None) or ()
     return Service(
         namespace=meta.namespace,
         name=meta.name,
@@ -394,7 +408,7 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         prefers_same_zone=bool(spec.traffic_distribution) or _has_topology_annotation(meta),
         # A quote near the start shows that the JSON list is not empty, without decoding a long list.
         has_source_ranges=b'"' in memoryview(spec.load_balancer_source_ranges)[:64].tobytes(),
-        ingress_ips=tuple(entry.ip or "" for entry in ingress),
+        ingress_ips=tuple(entry.ip or "" for entry in _list_ingress(status)),
         is_pinned_by_user=is_pinned_by_user(meta.annotations or {}, meta.managed_fields),
         history=(meta.annotations or {}).get(move_history.MOVES_ANNOTATION, "")[: move_history.MAX_LENGTH],
         resource_version=meta.resource_version,
@@ -406,6 +420,15 @@ def _has_topology_annotation(meta: _MetaWire) -> bool:
     return any((meta.annotations or {}).get(key, "").lower() == "auto" for key in _TOPOLOGY_ANNOTATIONS)
 
 
+def _has_other_proxy(meta: _MetaWire, status: _StatusWire) -> bool:
+    label = wire.decode(_PROXY_LABEL, meta.labels) or _ProxyLabelWire()
+    return label.proxy is not None or any(entry.ip_mode == "Proxy" for entry in _list_ingress(status))
+
+
+def _list_ingress(status: _StatusWire) -> tuple[_IngressWire, ...]:
+    return (status.load_balancer.ingress if status.load_balancer else None) or ()
+
+
 def _select(meta: _MetaWire, keys: AbstractSet[str]) -> Mapping[str, str]:
     return select_labels(wire.decode(_LABELS, meta.labels), keys) if keys else NO_LABELS
 
@@ -415,15 +438,17 @@ def _limit_ranges(spec: _SpecWire) -> tuple[str, ...]:
     return tuple(each.strip()[:_MAX_RANGE] for each in ranges[:_MAX_RANGES])
 
 
-def _list_interned_ports(spec: _SpecWire) -> tuple[ServicePort, ...]:
-    """Return the Service's ports with only protocol and number, interned to save memory."""
-    return tuple(
-        intern_port(port.protocol or "TCP", port.port) for port in wire.decode(_PORTS, spec.ports) or ()
-    )
+def _decode_ports(spec: _SpecWire) -> tuple[_PortWire, ...]:
+    return wire.decode(_PORTS, spec.ports) or ()
+
+
+def _intern_ports(ports: Iterable[_PortWire]) -> tuple[ServicePort, ...]:
+    """Return the ports with only protocol and number, interned to save memory."""
+    return tuple(intern_port(port.protocol or "TCP", port.port) for port in ports)
 
 
 def _list_tcp_ports(spec: _SpecWire) -> tuple[int, ...]:
-    ports = (wire.decode(_PORTS, spec.ports) or ())[:_MAX_TCP_PORTS]
+    ports = _decode_ports(spec)[:_MAX_TCP_PORTS]
     return tuple(port.port for port in ports if (port.protocol or "TCP") == "TCP")
 
 

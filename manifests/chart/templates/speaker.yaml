@@ -63,6 +63,9 @@ spec:
             {{- if and .Values.frrk8s.external .Values.frrk8s.secretPassthrough }}
             - --frrk8s-secret-passthrough
             {{- end }}
+            {{- if eq (toString $values.avoidDeadNodes) "false" }}
+            - --avoid-dead-nodes=false
+            {{- end }}
             {{- if $values.metallbElection }}
             - --metallb-election
             {{- end }}

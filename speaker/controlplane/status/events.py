@@ -91,6 +91,15 @@ def kube_proxy(node: str, problem: str) -> Event:
     return Event(about, "Warning", "KubeProxyFailed", message)
 
 
+def pods_avoided(node: str) -> Event:
+    """Return the event which says that the speakers avoid a node's pods."""
+    message = (
+        "the node is silent, hangs or reboots, so new connections to LoadBalancer Services go to the pods on "
+        "other nodes"
+    )
+    return Event(Reference("v1", "Node", "", node, node), "Warning", "PodsAvoided", message)
+
+
 def rules_restored(node: str) -> Event:
     """Return the event which says that another program had removed Crier's BPF program."""
     about = Reference("v1", "Node", "", node, node)

@@ -27,7 +27,13 @@ from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import BalancingStatus, EgressStatus, FailedTest, KernelRoute
+from crier.inspect.speaker_documents import (
+    AvoidedPods,
+    BalancingStatus,
+    EgressStatus,
+    FailedTest,
+    KernelRoute,
+)
 from crier.kube.model.service import ServicePort
 from crier.kube.model.timestamps import format_time
 from crier.ops.containment import Failure
@@ -126,6 +132,14 @@ def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[comma
     monkeypatch.setattr(command, "_test_service", examine)
     silent = SimpleNamespace(print_result=lambda *_: None, options=SimpleNamespace(all=False))
     return explanation, trio.run(command.show, silent)  # `show` returns the exit status
+
+
+def test_a_service_works_while_its_pods_on_a_dead_node_are_avoided(monkeypatch: pytest.MonkeyPatch) -> None:
+    state = change_documents(ERRORS["programs.speakers"](), avoided_pods=AvoidedPods(("iris3",), (KEY,)))
+    explanation, _ = run_why(state, monkeypatch)
+    assert explanation.verdict == "works"
+    for document in (explanation, overview(state)):
+        assert "new connections avoid the pods on iris3" in str(build_document("", document))
 
 
 def replace_check(
