@@ -31,6 +31,7 @@ class HarmKind(StrEnum):
     WRONG_SOURCE = "a pod has sent from another address than that of its Service"
     UNSETTLED = "at rest, a VIP has not one owner that serves it"
     LATE_FAILOVER = "a VIP has not failed over in time, although another node could take it"
+    DEAD_POD = "a new flow has got no reply while a node was dead, although all other nodes were healthy"
     NO_TRAFFIC = "too few flows have got a reply, so the run proves nothing"
     DIED = "a program has ended by itself"
 
