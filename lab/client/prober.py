@@ -132,6 +132,7 @@ class Prober:
                 "udp": vip.service.port("UDP"),
                 "tcp": vip.service.port("TCP"),
                 "flows": flows,
+                "reopens_flows": vip.service.any_pod,
             }
             command += ["--target", json.dumps(target)]
         for host in lan.nodes.values():

@@ -45,6 +45,8 @@ PROBE_DEADLINE: Final = 0.1
 
 Replies usually need less than a millisecond.
 """
+REOPEN_TIME: Final = 2.0
+"""Seconds without a reply after which a client gives a UDP flow up, as it does a TCP connection."""
 REQUEST_INTERVAL: Final = 0.05
 REQUEST_DEADLINE: Final = 1.0
 ARP_INTERVAL: Final = 0.02
@@ -77,7 +79,10 @@ class ProbeTarget:
     arp_requests: AttemptLog = field(
         default_factory=lambda: AttemptLog(ARP_DEADLINE, allows_several_replies=True)
     )
-    socks: list[socket.socket] = field(default_factory=list)
+    reopens_flows: bool = False
+    """If True, a flow without a reply for `REOPEN_TIME` gets a new source port, and with it another pod."""
+    socks: dict[socket.socket, float] = field(default_factory=dict)
+    """The socket of each flow, and the time of its opening or of its last reply."""
     forwarder: str | None = None
     """The node to which the client's kernel sends the packets: the last one that sent gratuitous ARP."""
 
@@ -85,7 +90,8 @@ class ProbeTarget:
     def parse(cls, text: str) -> ProbeTarget:
         fields = json.loads(text)
         address = ip_address(fields["address"])
-        return cls(address, fields.get("udp"), fields.get("tcp"), fields.get("flows", 1))
+        flows, reopens_flows = fields.get("flows", 1), fields.get("reopens_flows", False)
+        return cls(address, fields.get("udp"), fields.get("tcp"), flows, reopens_flows=reopens_flows)
 
     @property
     def family(self) -> socket.AddressFamily:
@@ -225,23 +231,35 @@ class Client:
                 self._selector.register(self._packet_sockets[version], selectors.EVENT_READ, self._on_frame)
         for target in self.targets:
             for _ in range(target.flows if target.udp is not None else 0):
-                sock = socket.socket(target.family, socket.SOCK_DGRAM)
-                sock.setblocking(False)
-                self._arrivals.enable_timestamps(sock)
-                sock.connect((str(target.address), target.udp))
-                self._selector.register(sock, selectors.EVENT_READ, partial(self._on_reply, target))
-                target.socks.append(sock)
+                self._open_flow(target)
+
+    def _open_flow(self, target: ProbeTarget) -> None:
+        sock = socket.socket(target.family, socket.SOCK_DGRAM)
+        sock.setblocking(False)
+        self._arrivals.enable_timestamps(sock)
+        sock.connect((str(target.address), target.udp))
+        self._selector.register(sock, selectors.EVENT_READ, partial(self._on_reply, target))
+        target.socks[sock] = time.monotonic()
+
+    def _reopen_silent_flows(self, target: ProbeTarget, now: float) -> None:
+        for sock in [sock for sock, heard_at in target.socks.items() if now > heard_at + REOPEN_TIME]:
+            self._open_flow(target)
+            del target.socks[sock]
+            self._selector.unregister(sock)
+            sock.close()
 
     # -- sending
 
-    def _probe(self, _: float) -> None:
+    def _probe(self, now: float) -> None:
         for target in self.targets:
+            if target.reopens_flows:
+                self._reopen_silent_flows(target, now)
             if target.socks:
                 # Read the clock again, because the previous targets took some time.
                 number = target.probes.send(time.monotonic())
                 # If the address is unresolved, or an old probe got an ICMP error, the probe counts as lost.
                 with suppress(OSError):
-                    target.socks[number % target.flows].send(b"%d" % number)
+                    list(target.socks)[number % target.flows].send(b"%d" % number)
                 target.probes.decide(self._drained_at)
 
     def _send_arp_requests(self, _: float) -> None:
@@ -278,6 +296,7 @@ class Client:
                 datagram, at, _ = self._arrivals.receive(sock)
                 with suppress(ValueError):
                     number, node, waited = decode_reply(datagram)
+                    target.socks[sock] = at
                     if waited > MIN_RECORDED_DELAY:
                         self._waits.append((at, waited))
                     # With several flows, the pods on all nodes reply.  So record the node that forwards.

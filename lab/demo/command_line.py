@@ -272,10 +272,13 @@ def _refuse_flags_of_root(options: argparse.Namespace) -> None:
 
 def _plan_clusters(options: argparse.Namespace, *, has_bpf: bool) -> dict[str, ClusterSettings]:
     """Return the settings of each LAN, by the name of its load balancer.  Build missing programs."""
-    story = options.scenario is None
+    services = options.services or parse_services(",".join(DEFAULT) if options.scenario else "web")
+    # Behind a router, only the replying pod tells the client which node has its flow.  In a comparison, the
+    # pods of a dead node would hide MetalLB's failover for 45 s.
+    any_pod = not (options.bgp or options.compare)
     ours = ClusterSettings(
         options.nodes,
-        options.services or parse_services("web" if story else ",".join(DEFAULT)),
+        tuple(replace(each, any_pod=any_pod) for each in services),
         options.gossip_port,
         options.keep,
         kube=_kube(options.data_path) if options.api == "kube" else None,
@@ -284,10 +287,7 @@ def _plan_clusters(options: argparse.Namespace, *, has_bpf: bool) -> dict[str, C
         bgp_failover="gossip" if options.no_bfd else "bfd",
         failover_time=options.failover_time,
         hiccup_time=None if has_bpf else "0s",
-        balance=options.balance or (story and has_bpf and not options.bgp),
-        # Behind a router, only the replying pod tells the client which node has its flow.  In a comparison,
-        # the pods of a dead node would hide MetalLB's failover for 45 s.
-        pod_failover=not (story or options.bgp or options.compare),
+        balance=options.balance,
         egress=EGRESS in (options.scenario or ()),
     )
     if not options.compare:

@@ -31,11 +31,6 @@ WITHOUT_BPF: Final = (
 )
 MIN_IDLE: Final = 0.1
 """With a smaller share of idle CPU time, programs wait for each other."""
-DEAD_PODS: Final = (
-    "The outage ends when another node has the address.  Some new connections fail",
-    "for longer: they go to the lost node's pods until these leave the Service.",
-)
-"""The footnote for a table in which requests have failed for longer than the outage lasted."""
 
 
 class CpuTime(NamedTuple):
@@ -73,16 +68,27 @@ def summarize_story(reports: Mapping[str, DemoReport], *, has_bpf: bool = True) 
             brief = len(reports) > 1
             cells = (f"{_summarize_event(phases, brief=brief, has_bpf=has_bpf):28} " for phases in results)
             lines.append(Text.assemble((f"{title:22}", "bold"), *cells))
+            if name == "power-off":
+                cells = (f"{_summarize_new_connections(phases):28} " for phases in results)
+                lines.append(Text.assemble((f"{'  New connections:':22}", "bold"), *cells))
     if lines and len(reports) > 1:
         lines.insert(0, Text(" " * 22 + "".join(f"{name:29}" for name in reports), "bold"))
     return lines
 
 
 def describe_settings(settings: ClusterSettings) -> Text:
-    """Name the settings of the story that differ from a default installation."""
+    """Name the settings of the story that are not the defaults."""
+    changed = ["`balance`"] * settings.balance
+    changed += ["`PreferSameNode`"] * (not all(service.any_pod for service in settings.services))
     return Text(
-        f"It ran with {'`balance` and ' * settings.balance}`trafficDistribution: PreferSameNode`.", "dim"
+        f"It ran with {' and '.join(changed) or 'the default settings and a default Service'}.", "dim"
     )
+
+
+def _summarize_new_connections(phases: Sequence[EventResult]) -> str:
+    """Return the time from an event until the last new connection that failed."""
+    failed = [vip.requests_failed_ms for phase in phases for vip in phase.vips if vip.requests_lost]
+    return f"none failed after {duration(max(failed))}" if failed else "none failed"
 
 
 def _summarize_event(phases: Sequence[EventResult], *, brief: bool, has_bpf: bool) -> str:
@@ -123,6 +129,3 @@ def tabulate(reports: Mapping[str, DemoReport]) -> Iterator[Text]:
                 yield Text(f"  {vip.address:21}{before:8}{after:8}{figures}", "" if vip.healthy else BAD)
             if phase.outgoing is not None:
                 yield Text(f"  {phase.outgoing.describe()}", BAD if phase.outgoing.problem() else "")
-        vips = [vip for scenario in report.scenarios for vip in scenario.phase.vips]
-        if report.settings.get("pod_failover") and any(v.requests_failed_ms > v.outage_ms for v in vips):
-            yield from map(Text, DEAD_PODS)

@@ -150,8 +150,7 @@ class Side:
         if self.since is None or (snapshot := self._observer.latest) is None:
             return None
         settings = self.cluster.settings
-        flags = " --balance" * settings.balance + " --pod-failover" * settings.pod_failover
-        flags += " --egress" * settings.egress
+        flags = " --balance" * settings.balance + " --egress" * settings.egress
         return Scene(
             self.name + flags,
             self.since,

@@ -84,7 +84,7 @@ def test_the_default_scenarios_reset_connections_only_at_the_power_off(tmp_path:
     assert [scenario["name"] for scenario in report["scenarios"]] == list(STORY)
     _check(report, services=1)
     first, *others = (vip["connections_reset"] for each in report["scenarios"] for vip in vips(each))
-    assert 0 < first < 100  # the power-off; balancing had put only some connections on that node
+    assert first == 100  # the power-off; that node had their conntrack entries
     assert set(others) == {0}
     assert "1 A node lost power:" in ElementTree.parse(tmp_path / "demo.svg").getroot().itertext()
 

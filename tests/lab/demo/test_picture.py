@@ -73,7 +73,7 @@ def _report(phase: EventResult = PHASE) -> DemoReport:
     scenarios = [  # name, run, node, the result of the fault, and that of its repair
         ScenarioResult(name, 1, "node-1", phase, phase if name == "drain" else None) for name in STORY
     ]
-    return DemoReport(3, {"pod_failover": True}, {}, scenarios)  # nodes, settings, machine
+    return DemoReport(3, {}, {}, scenarios)  # nodes, settings, machine
 
 
 def test_the_picture_shows_who_answers_who_serves_and_the_connections() -> None:
@@ -106,7 +106,7 @@ def test_nothing_is_cut_off(width: int, height: int, nodes: int, systems: list[s
 
 def test_the_ending_numbers_all_events():
     # Five scenarios, of which the drain has two events: cordon and uncordon.
-    assert [line.plain[0] for line in ending.summarize_story({"Crier": _report()})] == list("123456")
+    assert [line.plain[0] for line in ending.summarize_story({"Crier": _report()})] == list("1 23456")
 
 
 def test_without_bpf_a_move_shows_the_new_owner_instead_of_reset_connections():
@@ -132,8 +132,7 @@ def test_the_ending_has_the_measured_figures() -> None:
     assert "no outage, all 100 connections kept" in ending.summarize_story({"Crier": _report(fine)})[0]
     table = "\n".join(line.plain for line in ending.tabulate({"Crier": _report()}))
     assert f"{VIP} node-1 node-10 62 358 33/100 61" in " ".join(table.split())
-    # With `pod_failover`, a footnote explains that 358 ms exceed 62 ms.
-    assert "the lost node's pods" in table, "why connections fail for longer than the outage"
+    assert "none failed after 358 ms" in ending.summarize_story({"Crier": _report()})[1]
 
 
 @pytest.mark.parametrize(("late", "idle", "why"), [(0, 50, ""), (30, 50, "30 ms late"), (0, 2, "98% busy")])
