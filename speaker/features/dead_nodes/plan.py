@@ -22,8 +22,8 @@ from crier.kube.model.pool import PoolIndex
 from crier.kube.model.ready_pods import ReadyPod, ReadyPods
 from crier.kube.model.service import Service
 
-MAX_BACKENDS: Final = 50_000
-"""Limit for the sum of ports times pods of all Services in a plan.  The largest Services are left out."""
+MAX_SIZE: Final = 50_000
+"""Limit for the sum over all Services of ports times pods, plus source ranges.  The largest are left out."""
 _PROTOCOLS: Final = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP, "SCTP": socket.IPPROTO_SCTP}
 
 Backend: TypeAlias = tuple[bytes, int]
@@ -75,7 +75,7 @@ class Inputs:
 
 
 def make_plan(inputs: Inputs) -> Plan:
-    planner, room = _Planner(inputs), MAX_BACKENDS
+    planner, room = _Planner(inputs), MAX_SIZE
     for size, key, slices in sorted(_find_affected(inputs), key=lambda each: each[:2]):
         room -= size
         if room < 0:
@@ -85,7 +85,7 @@ def make_plan(inputs: Inputs) -> Plan:
 
 
 def _find_affected(inputs: Inputs) -> Iterator[tuple[int, str, list[EndpointNodes]]]:
-    """Yield the Services with a ready pod on a node that is gone: ports times pods, key, and slices."""
+    """Yield the Services with a ready pod on a node that is gone: size, key and slices."""
     by_service: dict[str, list[EndpointNodes]] = {}
     for each in inputs.slices:
         if each.service_key in inputs.services:
@@ -95,7 +95,7 @@ def _find_affected(inputs: Inputs) -> Iterator[tuple[int, str, list[EndpointNode
         service = inputs.services[key]
         nodes = array("q", b"".join(each.ready for each in slices))
         if not gone.isdisjoint(nodes) and service.is_served_by(inputs.lb_class) and _uses_any_pod(service):
-            yield len(service.ports) * len(nodes), key, slices
+            yield len(service.ports) * len(nodes) + len(service.source_ranges), key, slices
 
 
 def _uses_any_pod(service: Service) -> bool:

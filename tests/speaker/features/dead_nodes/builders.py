@@ -42,7 +42,7 @@ def endpoint_slice(pods, name="web", ports=POD_PORTS):
 
 
 def plan(services, slices, gone=None):
-    """By default, node-3 is silent."""
+    """Return the plan.  By default, node-3 is silent."""
     metadata, spec = {"name": "lan", "namespace": "x"}, {"addresses": ["192.0.2.0/24", "2001:db8::/64"]}
     pools, _ = read_pools([PoolObject.decode(json.dumps({"metadata": metadata, "spec": spec}).encode())])
     return make_plan(

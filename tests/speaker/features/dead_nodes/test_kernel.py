@@ -82,7 +82,7 @@ class Network:
         return sock
 
     def open_flow(self, kind=socket.SOCK_DGRAM, source=2):
-        """The source 1 is the node itself."""
+        """Open a flow to the VIP.  The source 1 is the node itself."""
         sock = self._open(self.node if source == 1 else self.client, kind, host(self.vip, 1, source))
         sock.connect((self.vip, 80))
         return sock

@@ -134,7 +134,7 @@ def test_a_detour_is_only_for_sources_that_are_surely_admitted(ranges, sources):
 
 
 def test_a_huge_service_does_not_take_the_room_of_others(monkeypatch):
-    monkeypatch.setattr(planning, "MAX_BACKENDS", 6)
+    monkeypatch.setattr(planning, "MAX_SIZE", 6)
     sizes = {"a": 3, "b": 2, "c": 2, "d": 2}
     services = [service(name, [f"192.0.2.{ord(name)}"]) for name in sizes]
     slices = [endpoint_slice(pods_on(3, *[1] * (size - 1)), name) for name, size in sizes.items()]
