@@ -184,9 +184,9 @@ def change_documents(state: ClusterState, **fields: Any) -> ClusterState:
     """Change fields of all `/status` documents.  A function gets the name of the node."""
     speakers = []
     for speaker in state.speakers:
-        assert speaker.document
         values = {name: value(speaker.node) if callable(value) else value for name, value in fields.items()}
-        speakers.append(replace(speaker, document=msgspec.structs.replace(speaker.document, **values)))
+        document = speaker.document and msgspec.structs.replace(speaker.document, **values)
+        speakers.append(replace(speaker, document=document))
     return replace(state, speakers=tuple(speakers))
 
 

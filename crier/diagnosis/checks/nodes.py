@@ -96,7 +96,7 @@ def pods_are_avoided(survey: Survey) -> Iterator[Finding]:
         yield Finding(
             "warning",
             f"new connections avoid the pods on {short_list(nodes)}",
-            advise_checking_kubelet(nodes[0]),
+            Remedy("this ends when the node is back, or when Kubernetes has noticed its failure"),
             (*make_subjects("Service", *services), *make_subjects("Node", *nodes)),
             grade="seen",
             evidence="the speakers find the node silent, hanging or rebooting, but it still has ready"

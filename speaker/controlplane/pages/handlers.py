@@ -158,5 +158,9 @@ class Documents:
                 if self._settings.self_check_interval:
                     nursery.start_soon(request_arp_checks, self._dataplane, self._send, planned.addresses)
                 if gets_packets or key in self._bgp.announced:
-                    tried = await try_connections(self._api, key, node, sends_datagrams=sends_datagrams)
+                    avoided = self._features.add_status(SpeakerDocument(node)).avoided_pods
+                    dead = avoided.nodes if key in avoided.services else ()
+                    tried = await try_connections(
+                        self._api, key, node, sends_datagrams=sends_datagrams, avoided_nodes=dead
+                    )
         return self._why(query, tried)

@@ -9,7 +9,7 @@ The ARP requests are sent by the data plane.  It reports the time of each VIP's 
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import replace
 from ipaddress import ip_address
 from itertools import chain, cycle, islice, zip_longest
@@ -81,11 +81,11 @@ async def request_arp_checks(
 
 
 async def try_connections(
-    api: Api, service: str, node: str, *, sends_datagrams: bool = False
+    api: Api, service: str, node: str, *, sends_datagrams: bool = False, avoided_nodes: Container[str] = ()
 ) -> tuple[Connection, ...]:
     """Test the ports of a Service, and the pods to which kube-proxy on this node forwards them.
 
-    Returns nothing if the API server does not respond.
+    The pods on `avoided_nodes` are left out.  Returns nothing if the API server does not respond.
     """
     try:
         current, slices = await _read_service(api, service)
@@ -99,7 +99,7 @@ async def try_connections(
         send = try_connect if target.protocol == "TCP" else try_datagram
         errors[target] = await send(target.address, target.port)
 
-    targets = find_targets(current, slices, node)
+    targets = [each for each in find_targets(current, slices, node) if each.node not in avoided_nodes]
     # The tests start one by one, and run concurrently.  UDP goes first, because it takes longest.
     await run_paced(attempt, sorted(targets, key=lambda target: target.protocol == "TCP"))
     # A node can serve clients without a route to the VIP, but not without one to the pods.

@@ -10,12 +10,13 @@ import pytest
 import trio
 
 from crier.kube import resources
+from speaker.controlplane.pages import service_check
 from speaker.features.dead_nodes import feature
 from speaker.features.dead_nodes.absences import MAX_DISAGREEMENT
 from speaker.features.dead_nodes.rules import LEASE_TIME
 from speaker.ipc.messages import Members, MemberStatus
 from tests.speaker.features import running_features
-from tests.speaker.features.running_features import after_each_input, read_status
+from tests.speaker.features.running_features import VIP, after_each_input, read_status
 from tests.tools.waiting import until
 
 cluster = running_features.cluster
@@ -86,6 +87,16 @@ async def test_rules_are_shown_and_renewed_until_their_end(cluster, kernel, end)
                 await trio.sleep(MAX_DISAGREEMENT)
         await until_avoided(speaker, ["iris2"] * (end == "stop"))
     kernel.table.remove.assert_called_once()
+
+
+async def test_why_does_not_test_the_avoided_pods(cluster, kernel, monkeypatch):
+    monkeypatch.setattr(service_check, "try_connect", AsyncMock(return_value=""))
+    async with after_each_input(cluster, "--self-check-interval=0") as speaker:
+        await set_pods(cluster, PODS)
+        await report(speaker, down=True)
+        await until_avoided(speaker, ["iris2"])
+        await speaker.fetch("/why?service=default/web")
+    assert {each.args[0] for each in service_check.try_connect.call_args_list} == {VIP, "10.1.0.1"}
 
 
 async def test_the_rules_follow_the_pods(cluster, kernel):
