@@ -22,11 +22,17 @@ from crier.ops.settings.flags import SettingsError, flag_names, undo_typographic
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Output
 from crier_cli.common.parsers import make_parser
-from speaker.standalone.settings import Settings, VipSettings, explain_empty_check, find_without_effect, parse
+from speaker.standalone.settings import (
+    KEY_FILE,
+    Settings,
+    VipSettings,
+    explain_empty_check,
+    find_without_effect,
+    parse,
+)
 
 API_SERVER_CHECK: Final = "https://127.0.0.1:6443/livez"
 API_SERVER_KEY: Final = "/etc/kubernetes/crier-key"
-SYSTEMD_KEY: Final = "/etc/crier/key"
 IMAGE_PYTHON: Final = "/usr/bin/python3.11"
 
 
@@ -74,7 +80,7 @@ def _choose_defaults(flags: Sequence[str], *, is_pod: bool) -> list[str]:
     if is_pod and "check" not in given and (settings.vip or not all(vip.check for vip in vips)):
         defaults.append(f"--check={API_SERVER_CHECK}")
     if "key-file" not in given:
-        defaults.append(f"--key-file={API_SERVER_KEY if is_pod else SYSTEMD_KEY}")
+        defaults.append(f"--key-file={API_SERVER_KEY if is_pod else KEY_FILE}")
     return defaults
 
 
@@ -83,6 +89,8 @@ def _find_mistakes(flags: Sequence[str], settings: Settings, vips: Sequence[VipS
     given = flag_names(flags)
     if "check" in given and settings.check is None:
         yield "--check is empty, so a machine keeps the address although its service fails"
+    if settings.key_file is None:
+        yield "--key-file is empty, so any host that reaches the gossip port can take the address"
     yield from find_without_effect(settings, vips)
 
 

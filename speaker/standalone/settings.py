@@ -26,6 +26,7 @@ from speaker.standalone.kernel import Address
 
 GOSSIP_PORT: Final = 7947
 """The DaemonSet's speaker on the same machine uses 7946."""
+KEY_FILE: Final = "/etc/crier/key"
 MAX_VIPS: Final = 16
 MAX_PEERS: Final = 64
 SMALLEST_QUORUM_CLUSTER: Final = 3
@@ -151,8 +152,9 @@ class Settings:
     key_file: Path | None = flags.setting(
         "--key-file",
         _optional(Path),
+        default=KEY_FILE,
         metavar="PATH",
-        help="file with the secret that all peers share; empty: gossip is not encrypted",
+        help="file with the secret that all peers share; empty: no key, so any host can take the VIPs",
     )
     gossip_port: int = flags.port("--gossip-port", default=GOSSIP_PORT, help="TCP and UDP port of gossip")
     state_dir: Path = flags.path(

@@ -151,7 +151,12 @@ def test_an_empty_check_in_the_file_is_refused(tmp_path: Path, capsys: pytest.Ca
 
 @pytest.mark.parametrize(
     ("flag", "words"),
-    [("--check=", "is empty"), ("--check-interval=500", "without --check"), ("--interface=${NIC}", "${NIC}")],
+    [
+        ("--check=", "is empty"),
+        ("--key-file=", "any host"),
+        ("--check-interval=500", "without --check"),
+        ("--interface=${NIC}", "${NIC}"),
+    ],
 )
 def test_an_empty_or_useless_flag_or_an_unexpanded_variable_gets_only_a_warning(
     flag: str, words: str, capsys: pytest.CaptureFixture[str]

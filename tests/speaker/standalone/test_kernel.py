@@ -132,7 +132,7 @@ def test_an_address_that_no_host_can_have_is_refused(vip: str, kind: str) -> Non
     with lan(["server"]) as (server,):
         code = "import sys; from speaker.standalone.main import main; main(sys.argv[1:])"
         flags = [f"--vip={vip}", f"--peers={server.ipv4}", "--state-dir=/nonexistent", "--realtime=false"]
-        command = server.command(sys.executable, "-c", code, *flags)
+        command = server.command(sys.executable, "-c", code, *flags, "--key-file=")
         ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
     assert ended.returncode == 2
     assert f"crier-speaker: --vip: {vip} is the {kind} address" in ended.stderr

@@ -1,31 +1,22 @@
-"""The key from `--key-file`: which machines form a cluster, also with earlier versions.
-
-`derive` hashes the file's secret, without comments and blanks.  Earlier versions used the file's first 32
-bytes, which stay as a second *form* of the key.  Current members accept that form only from earlier ones.  It
-is guessable unless the file `begins_with_secret`.  `metallb_key` makes the earlier key, with the whole file's
-hash as a further form, which `bytes` drops.
-"""
+"""The key from `--key-file`: which machines form a cluster, and what happens without the file."""
 
 from __future__ import annotations
 
+import subprocess
 from contextlib import AsyncExitStack
+from pathlib import Path
 
 import pytest
 
-from memberlist import Delegate, JoinError, Keyring, Node, metallb_key, open_member
-from speaker.standalone.key import begins_with_secret, derive
+from crier.ops.settings.flags import SettingsError
+from memberlist import JoinError, Keyring, open_member
+from speaker.standalone.key import derive, read_keyring
+from speaker.standalone.settings import parse
 from tests.memberlist.local_members import config
 from tests.tools.waiting import PATIENCE
 
 LONG = b"q83vEjRWeJCrze8SNFZ4kKvN7xI0VniQq83vEjRWeJA="
 COMMENT = b"# secret of the database VIP, keep it private\n"
-
-
-class AllKeyForms(Delegate):
-    """Lets a member send each packet in one form only, instead of once in each."""
-
-    def decrypts_all_forms(self, node: Node) -> bool:
-        return True
 
 
 def current_keyring(content: bytes) -> Keyring:
@@ -35,7 +26,7 @@ def current_keyring(content: bytes) -> Keyring:
 async def join_and_ping(joining: Keyring, joined: Keyring) -> None:
     async with AsyncExitStack() as stack:
         a, b = [
-            await stack.enter_async_context(open_member(config(name, keyring=ring), delegate=AllKeyForms()))
+            await stack.enter_async_context(open_member(config(name, keyring=ring)))
             for name, ring in (("a", joining), ("b", joined))
         ]
         assert await a.join([b.address]) == 1  # over TCP; the pings use UDP
@@ -56,21 +47,27 @@ async def test_the_whole_secret_counts(start: bytes) -> None:
         await join_and_ping(current_keyring(start + b"one"), current_keyring(start + b"two"))
 
 
-@pytest.mark.variants
-@pytest.mark.parametrize(
-    ("theirs", "ours"),
-    [(b"horse\n",) * 2, (COMMENT + LONG,) * 2, (bytes(range(200, 232)),) * 2, (LONG, LONG + b"\r\n")],
-)
-async def test_earlier_versions_stay_in_the_cluster(theirs: bytes, ours: bytes) -> None:
-    for earlier in (Keyring([bytes(metallb_key(theirs))]), Keyring.metallb(theirs)):  # one form, and two
-        await join_and_ping(earlier, current_keyring(ours))
-        await join_and_ping(current_keyring(ours), earlier)
+@pytest.mark.parametrize("content", [COMMENT + LONG, LONG])
+async def test_the_start_of_the_file_is_no_key(content: bytes) -> None:
+    with pytest.raises(JoinError):
+        await join_and_ping(Keyring([content[:32]]), current_keyring(content))
 
 
-def test_a_comment_before_the_secret_is_noticed() -> None:
-    assert not begins_with_secret(COMMENT + LONG)
-    assert begins_with_secret(LONG + b"\n" + COMMENT)
-    assert begins_with_secret(b"\xef\xbb\xbf#secret")  # if a file has only comments, they are the secret
+def test_only_an_empty_flag_means_no_key() -> None:
+    flags = ["--vip=192.0.2.10", "--peers=192.0.2.11"]
+    assert parse(flags)[0].key_file == Path("/etc/crier/key")
+    assert not read_keyring(parse([*flags, "--key-file="])[0].key_file)
+
+
+def test_the_error_for_a_missing_key_has_the_command_that_creates_one(tmp_path: Path) -> None:
+    file = tmp_path / "new folder" / "key"
+    for _ in ("missing", "empty"):
+        with pytest.raises(SettingsError, match="--key-file") as error:
+            read_keyring(file)
+        subprocess.run(["/bin/sh", "-ec", str(error.value).split("`")[1]], check=True, timeout=PATIENCE)
+        assert read_keyring(file)
+        assert file.stat().st_mode & 0o777 == 0o600
+        file.write_text("\n")
 
 
 def test_random_bytes_have_no_comments() -> None:
