@@ -61,7 +61,7 @@ def main(argv: list[str]) -> int:
     if is_pod:
         text = yaml.safe_dump(static_pod(options.image, flags, settings), sort_keys=False)
     else:
-        text = systemd_unit(options.program, flags, settings, ", ".join(str(vip.address) for vip in vips))
+        text = systemd_unit(options.program, flags, settings, vips)
     Output(sys.stdout).write(text)
     return Exit.OK
 
@@ -175,19 +175,15 @@ def _container(
     }
 
 
-def systemd_unit(program: str, flags: Sequence[str], settings: Settings, vips: str) -> str:
-    """Return a systemd unit that runs the speaker with these flags.
-
-    Home directories stay readable: the program, a check or a file may be there, for example with pipx.
-    """
+def systemd_unit(program: str, flags: Sequence[str], settings: Settings, vips: Sequence[VipSettings]) -> str:
+    """Return a systemd unit that runs the speaker with these flags."""
     command = " ".join(_quote(word) for word in (program, *flags))
-    capabilities = "CAP_NET_ADMIN CAP_NET_RAW CAP_SYS_NICE"
-    files = (Path(program), Path(program).resolve(), Path(sys.executable).resolve())
-    if any(file.is_relative_to("/home") for file in files):
-        capabilities += " CAP_DAC_READ_SEARCH"  # other users' home directories are closed to root without it
+    # A command must work as in root's shell: it may signal other users' daemons, open their sockets, or
+    # become one of these users.  With `User`, systemd also sets $HOME.
+    runs_commands = any(isinstance(vip.check, CommandCheck) for vip in vips)
     return f"""\
 [Unit]
-Description=Crier: virtual IP address {vips}
+Description=Crier: virtual IP address {", ".join(str(vip.address) for vip in vips)}
 Wants=network-online.target
 After=network-online.target
 StartLimitIntervalSec=0
@@ -197,15 +193,28 @@ ExecStart={command}
 Restart=always
 RestartSec=1
 StateDirectory=crier
-ReadWritePaths=-{_quote(settings.state_dir.as_posix())}
-CapabilityBoundingSet={capabilities}
-NoNewPrivileges=yes
-ProtectHome=read-only
-ProtectSystem=full
+{"User=root" if runs_commands else _format_sandbox(program, settings)}
 
 [Install]
 WantedBy=multi-user.target
 """
+
+
+def _format_sandbox(program: str, settings: Settings) -> str:
+    """Return the lines of a unit that leave the speaker only the privileges that it needs itself.
+
+    Home directories stay readable: the program or a file may be there, for example with pipx.
+    """
+    capabilities = "CAP_NET_ADMIN CAP_NET_RAW CAP_SYS_NICE"
+    files = (Path(program), Path(program).resolve(), Path(sys.executable).resolve())
+    if any(file.is_relative_to("/home") for file in files):
+        capabilities += " CAP_DAC_READ_SEARCH"  # other users' home directories are closed to root without it
+    return f"""\
+ReadWritePaths=-{_quote(settings.state_dir.as_posix())}
+CapabilityBoundingSet={capabilities}
+NoNewPrivileges=yes
+ProtectHome=read-only
+ProtectSystem=full"""
 
 
 def _quote(word: str) -> str:

@@ -16,6 +16,7 @@ import subprocess
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from io import FileIO
 from typing import Final, TypeAlias
 from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
@@ -35,6 +36,9 @@ REFUSALS: Final = (401, 403)
 """HTTP statuses of a server that works, but does not serve this page without credentials.  The API servers of
 k3s and RKE2 respond with these."""
 _MAX_STATUS_LINE: Final = 4096
+_MAX_ERRORS: Final = 65536
+"""Bytes of a command's standard error that are read at once, and kept.  A pipe holds as many."""
+_MAX_ERROR_LINE: Final = 300
 
 _CREDENTIALS: Final = re.compile(r"(?<=://)(?:[^\s/:]*:(?!\d+/).*|[^\s/]*)@")
 """Matches `user:password@` in a URL, even if the password has a `/` or an `@`."""
@@ -128,23 +132,38 @@ class CommandCheck:
     """Processes that were killed and may not have ended yet.  Not even SIGKILL ends a process that waits for
     a broken disk."""
 
-    async def run(self) -> str:
+    async def run(self, errors: bytearray | None = None) -> str:
         """Return "" if the check succeeds, otherwise the reason.  Raises OSError if it cannot be started.
 
-        If cancelled, kill the command with its children, and wait for at most `KILL_TIME`.
+        `errors` gets the end of the command's standard error.  If cancelled, kill the command with its
+        children, and wait for at most `KILL_TIME`.
         """
         if any(process.returncode is None for process in self._killed):
             return "the command of an earlier check has not ended, although it was killed"
         self._killed.clear()
-        process = await anyio.open_process(
-            self.command,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            start_new_session=True,
-        )
+        # With `subprocess.PIPE`, asyncio would also wait for the children that the command leaves running.
+        reader, writer = os.pipe()
+        with open(reader, "rb", buffering=0) as pipe:  # noqa: ASYNC230 - it does not block
+            with open(writer, "wb") as stderr:  # noqa: ASYNC230
+                os.set_blocking(reader, False)
+                process = await anyio.open_process(
+                    self.command,
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.DEVNULL,
+                    stderr=stderr,
+                    start_new_session=True,
+                )
+            errors = bytearray() if errors is None else errors
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(_follow_errors, pipe, errors)
+                status = await self._wait(process)
+                tasks.cancel_scope.cancel()
+            _read_errors(pipe, errors)
+        return "" if status == 0 else f"exit status {status}"
+
+    async def _wait(self, process: Process) -> int:
         try:
-            status = await process.wait()
+            return await process.wait()
         except anyio.get_cancelled_exc_class():
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
@@ -152,7 +171,27 @@ class CommandCheck:
             with anyio.move_on_after(KILL_TIME, shield=True):
                 await process.wait()
             raise
-        return "" if status == 0 else f"exit status {status}"
+
+
+async def _follow_errors(pipe: FileIO, errors: bytearray) -> None:
+    """Read a pipe until its end, so that a command which writes much does not block."""
+    while _read_errors(pipe, errors):
+        await anyio.wait_readable(pipe)
+
+
+def _read_errors(pipe: FileIO, errors: bytearray) -> bool:
+    """Append what waits in a pipe to `errors`, and drop the oldest bytes.  Return False at the pipe's end."""
+    data = pipe.read(_MAX_ERRORS)  # None if nothing waits
+    errors += data or b""
+    del errors[:-_MAX_ERRORS]
+    return data != b""
+
+
+def _find_last_line(errors: bytearray) -> str:
+    """Return the last line that is not blank, shortened, without credentials and control characters."""
+    line = errors.rstrip().rpartition(b"\n")[2].decode(errors="replace")
+    line = hide_credentials(line[: 4 * _MAX_ERROR_LINE])[:_MAX_ERROR_LINE]
+    return "".join(letter if letter.isprintable() else " " for letter in line).strip()
 
 
 Check: TypeAlias = TcpCheck | HttpCheck | CommandCheck
@@ -227,15 +266,19 @@ def _refuse_shell_syntax(command: str) -> None:
 
 
 async def run_once(check: Check, timeout: float) -> str:
-    """Run a check for at most `timeout` seconds.  Return "" if it succeeds, otherwise the reason."""
+    """Run a check for at most `timeout` seconds.  Return "" if it succeeds, otherwise the reason.
+
+    The reason ends with the last line that a command has written to its standard error.
+    """
+    reason, errors = f"no answer within {timeout:g} s", bytearray()
     with anyio.move_on_after(timeout):
         try:
-            return await check.run()
+            reason = await (check.run(errors) if isinstance(check, CommandCheck) else check.run())
         except OSError as problem:
             # anyio combines the failed attempts for all addresses of a host into one error without a reason.
             attempts = getattr(problem.__cause__, "exceptions", (problem.__cause__, problem))
             return next(filter(None, map(_reason, attempts)), str(problem))
-    return f"no answer within {timeout:g} s"
+    return f"{reason}: {line}" if reason and (line := _find_last_line(errors)) else reason
 
 
 def _reason(problem: BaseException | None) -> str:

@@ -69,6 +69,8 @@ SELF_CHECK_INTERVAL: Final = 60
 """Seconds between two ARP requests for each VIP, which test that only its owner replies."""
 MAJORITY_FILE: Final = "had-majority"
 """The file whose existence tells a restarted speaker that a majority of the peers was reachable before."""
+_NUMBERS: Final = re.compile(r"\d{4,}|[\d:]{8}")
+"""Matches process IDs and times, but no exit status and no HTTP status."""
 
 
 class Standalone:
@@ -221,8 +223,12 @@ class Standalone:
             self._failures[address] = reason
         else:
             self._failures.pop(address, None)
-        if reason != before:
-            log.info("check_failed" if reason else "check_succeeded", vip=str(address), why=reason)
+        # A command's errors may have another time or process ID in each run.
+        if _NUMBERS.sub("", reason) != _NUMBERS.sub("", before):
+            if reason:
+                log.warning("check_failed", vip=str(address), why=reason)
+            else:
+                log.info("check_succeeded", vip=str(address))
             self._wakeup.set()
 
     # --------------------------------------------------------------------------------------- decisions

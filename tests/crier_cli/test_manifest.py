@@ -75,6 +75,19 @@ def test_the_unit_can_start_a_program_in_a_home_directory(
     assert ("CAP_DAC_READ_SEARCH" in unit) == needs_capability
 
 
+@pytest.mark.parametrize("in_file", [False, True])
+@pytest.mark.parametrize("check", ["/usr/bin/killall -0 haproxy", "tcp://127.0.0.1:80"])
+def test_only_a_unit_with_a_command_has_all_privileges_of_root(
+    check: str, in_file: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "vips").write_text(f"- address: 192.0.2.20\n  check: {check}")
+    flag = f"--vips-file={tmp_path}/vips" if in_file else f"--check={check}"
+    assert manifest.main(["systemd", *FLAGS, flag]) == Exit.OK
+    options = {line.partition("=")[0] for line in capsys.readouterr().out.splitlines()}
+    limits = {"CapabilityBoundingSet", "NoNewPrivileges", "ProtectHome", "ProtectSystem"}
+    assert options & {*limits, "User"} == ({"User"} if check.startswith("/") else limits)
+
+
 def test_an_en_dash_before_a_flag_counts_as_two_hyphens(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["manifest", "systemd", *(flag.replace("--", "\u2013") for flag in FLAGS)]) == Exit.OK
     assert f" {' '.join(FLAGS)} " in capsys.readouterr().out

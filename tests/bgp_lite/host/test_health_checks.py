@@ -8,7 +8,9 @@ and reports each result once there are `rise` successes (default 1) or `fall` fa
 from __future__ import annotations
 
 import datetime
+import os
 import re
+import signal
 import socket
 import ssl
 import threading
@@ -102,6 +104,28 @@ async def test_a_command_succeeds_only_with_status_0_and_in_time() -> None:
     assert await run_once(CommandCheck(("/bin/false",)), PATIENCE) == "exit status 1"
     assert await run_once(CommandCheck(("/absent",)), PATIENCE) == "No such file or directory"
     assert await run_once(CommandCheck(("/bin/sleep", "60")), 0.01) == "no answer within 0.01 s"
+
+
+@on_both_loops
+@pytest.mark.parametrize(
+    ("script", "reason"),
+    [
+        ("echo first; echo last; echo; exit 3", "exit status 3: last"),
+        ("echo only a warning", ""),
+        ("yes | head -c 1000000; printf 'the end'; exit 1", "exit status 1: the end"),
+        ("printf %0999d 0; exit 1", "exit status 1: " + "0" * 300),
+        (r"printf 'a\033[2J\377'; exit 1", "exit status 1: a [2J\ufffd"),
+        ("echo no redis://me:secret@db/; exit 1", "exit status 1: no redis://***@db/"),
+    ],
+)
+async def test_the_reason_has_the_last_line_of_standard_error(script: str, reason: str) -> None:
+    assert await run_once(CommandCheck(("/bin/sh", "-c", f"exec >&2; {script}")), PATIENCE) == reason
+
+
+@on_both_loops
+async def test_a_check_does_not_wait_for_a_child_that_keeps_its_standard_error() -> None:
+    reason = await run_once(CommandCheck(("/bin/sh", "-c", "sleep 600 & echo $! >&2; exit 1")), PATIENCE)
+    os.kill(int(reason.removeprefix("exit status 1: ")), signal.SIGKILL)
 
 
 @on_both_loops
