@@ -1,7 +1,8 @@
 """`crier support-bundle`: writes one archive with everything a support request needs, without secrets.
 
-The archive has the results of `crier status` and `crier doctor`, the relevant API objects, and the logs and
-status documents of Crier's pods.  What cannot be read is listed as a gap, and does not stop the command.
+The archive has the results of `crier status` and `crier doctor`, what Crier reads of the API objects
+(`bundle_objects.py`), and the logs and status documents of Crier's pods.  What cannot be read is listed as a
+gap, and does not stop the command.
 
 A speaker's documents are `/status` (its own state), `/why` (which nodes may announce each Service) and
 `/host` (its node's settings); `skew` is the offset of its clock.
@@ -14,7 +15,6 @@ import json
 import re
 import tarfile
 import time
-from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -25,13 +25,14 @@ import trio
 from crier.diagnosis.message import to_json_type
 from crier.diagnosis.overview import overview
 from crier.inspect.objects import ProgramPod
-from crier.inspect.reader import POD_SELECTORS, SOURCES, ReadOptions
+from crier.inspect.reader import POD_SELECTORS, ReadOptions
 from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.kube.model.timestamps import format_time
 from crier.kube.resources import Resource
 from crier.ops.logs import SECRET_TEXT
 from crier.ops.text import escape_and_cut
+from crier_cli.bundle_objects import DECODERS, REMOVED, reduce_objects
 from crier_cli.common.command import CliError, Command, run_subcommand
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.parsers import make_parser
@@ -39,26 +40,12 @@ from crier_cli.doctor import examine
 
 MAX_LOG: Final = 4 * 1024 * 1024
 LOG_LINES: Final = 5000
-REMOVED: Final = "(removed)"
-_SECRET_KEY: Final = re.compile(
-    r"password|passwd|secret|token|credential|private|auth|apikey|api_key", re.IGNORECASE
-)
 _ASSIGNMENT: Final = re.compile(
     r"(?i)((?:password|passwd|secret|token|authorization)[\"']?\s*[=:]\s*[\"']?)[^\s\"',}]{4,}"
 )
 """Matches a secret in a text, as in `password=VALUE`.  Group 1 is the part before the value."""
-_LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
-RESOURCES: Final[Mapping[Resource, bool]] = {
-    **{
-        source.resource: source.in_own_namespace
-        for source in SOURCES
-        if source.resource is not resources.EVENTS
-    },
-    **dict.fromkeys((resources.BFD_PROFILES, resources.COMMUNITIES, resources.PODS), True),
-    **dict.fromkeys((resources.DAEMON_SETS, resources.DEPLOYMENTS), True),
-}
-"""The kinds of API objects in the bundle.  The value is True if only objects in Crier's namespace are
-included.  Secrets and ConfigMaps are never read."""
+_IN_ALL_NAMESPACES: Final = (resources.SERVICES, resources.ENDPOINT_SLICES, resources.NODES)
+_WORKLOADS: Final = (resources.PODS, resources.DAEMON_SETS, resources.DEPLOYMENTS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +92,7 @@ class Bundle:
 
     def __init__(self, command: Command) -> None:
         self._command = command
+        self._objects: dict[Resource, list[Any]] = {}
         self.files: dict[str, bytes] = {}
         self.gaps: dict[str, str] = {}
         """The data that is missing in the bundle, each with the reason."""
@@ -124,27 +112,29 @@ class Bundle:
                 {"status": speaker.document, "why": speaker.why, "host": speaker.host, "skew": speaker.skew}
             )
         async with trio.open_nursery() as nursery:
-            for resource, in_own_namespace in RESOURCES.items():
-                nursery.start_soon(self._add_objects, resource, in_own_namespace)
+            for resource in DECODERS:
+                nursery.start_soon(self._read_objects, resource)
             for pod in (*(s.pod for s in cluster.speakers), *(c.pod for c in cluster.controllers)):
                 for log in logs_of(pod):
                     nursery.start_soon(self._add_log, log)
+        for resource, objects in reduce_objects(self._objects).items():
+            self.files[f"objects/{resource.plural}.json"] = _encode(objects)
 
-    async def _add_objects(self, resource: Resource, in_own_namespace: bool) -> None:
-        objects: list[Any] = []
-        namespace = self._command.namespace if in_own_namespace else None
+    async def _read_objects(self, resource: Resource) -> None:
+        items: list[bytes] = []
+        namespace = None if resource in _IN_ALL_NAMESPACES else self._command.namespace
         try:
-            for selector in POD_SELECTORS if resource is resources.PODS else ("",):
+            for selector in POD_SELECTORS if resource in _WORKLOADS else ("",):
                 pages = self._command.api.list_pages(resource, namespace=namespace, label_selector=selector)
                 async for page in pages:
-                    objects += [msgspec.json.decode(item) for item in page.items]
+                    items += map(bytes, page.items)
         except ApiError as problem:
             # Without an HTTP status, the API server has not responded at all, which ends the command.
             if not problem.status:
                 raise
             self.gaps[resource.plural] = problem.message
             return
-        self.files[f"objects/{resource.plural}.json"] = _encode(objects)
+        self._objects[resource] = [msgspec.json.decode(item) for item in dict.fromkeys(items)]
 
     async def _add_log(self, log: Log) -> None:
         path = resources.PODS.path(self._command.namespace, log.pod, f"log?{log.query}")
@@ -182,19 +172,9 @@ def logs_of(pod: ProgramPod) -> list[Log]:
 
 
 def redact(value: Any) -> Any:
-    """Remove everything that looks like a secret from a JSON value.  Names of Secrets stay."""
+    """Apply `redact_text` to all texts in a JSON value, because messages and command lines are free text."""
     if isinstance(value, dict):
-        kept = {}
-        for key, item in value.items():
-            if key in ("managedFields", _LAST_APPLIED):
-                continue  # the annotation repeats the whole object, including secrets, as text
-            if _SECRET_KEY.search(str(key)) and not isinstance(item, (dict, list, bool)):
-                kept[key] = item if key in ("secretName", "serviceAccountName") else REMOVED
-            else:
-                kept[key] = redact(item)
-        if _SECRET_KEY.search(str(value.get("name", ""))) and "value" in value:
-            kept["value"] = REMOVED  # an environment variable
-        return kept
+        return {key: redact(item) for key, item in value.items()}
     if isinstance(value, list):
         return [redact(item) for item in value]
     return redact_text(value) if isinstance(value, str) else value
@@ -234,7 +214,8 @@ def _readme(at: float, gaps: dict[str, str]) -> str:
     )
     return (
         f"Made by `crier support-bundle` at {format_time(at)}.\n\n"
-        "Secrets and ConfigMaps were not read.  Passwords, tokens and keys in other objects were removed.\n"
+        "Of API objects, it has only the fields and annotations that Crier reads, without passwords.\n"
+        "It has no Secrets, no ConfigMaps, and only Services of the type LoadBalancer.\n"
         "It contains names and addresses of nodes, Services and pods.\n\n"
         f"Missing:\n{missing}"
     )

@@ -206,6 +206,7 @@ def test_a_support_bundle_has_no_secrets(stage: Stage, tmp_path: Path) -> None:
         assert part.encode() not in everything
     peer = json.loads(contents["objects/bgppeers.json"])[0]
     assert peer["spec"]["password"] == "(removed)"
+    assert peer["metadata"]["annotations"] == {}
     assert peer["spec"]["peerAddress"] == "192.0.2.9"
     assert b"speaker iris1: " in contents["README.txt"]  # it lists what could not be collected
 

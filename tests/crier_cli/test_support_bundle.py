@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from crier_cli.support_bundle import logs_of, redact, redact_text, write
+from crier_cli.support_bundle import logs_of, redact_text, write
 from tests.crier_cli.builders import pod
 
 
@@ -60,27 +60,6 @@ def test_a_bundle_that_replaces_a_public_file_is_private(tmp_path: Path) -> None
     target.chmod(0o644)
     write(target, "x", {"README.txt": b"hello"}, 0.0)
     assert target.stat().st_mode & 0o777 == 0o600
-
-
-def test_names_of_secrets_stay_and_their_content_is_removed() -> None:
-    thing = {
-        "spec": {
-            "passwordSecret": {"name": "router"}, "password": "p",
-            "volumes": [{"secret": {"secretName": "memberlist"}}],
-            "env": [{"name": "API_TOKEN", "value": "t"}, {"name": "PORT", "value": "1"}],
-        },
-        "metadata": {
-            "annotations": {"kubectl.kubernetes.io/last-applied-configuration": "{p}"}, "managedFields": [1]
-        },
-    }  # fmt: skip
-    assert redact(thing) == {
-        "spec": {
-            "passwordSecret": {"name": "router"}, "password": "(removed)",
-            "volumes": [{"secret": {"secretName": "memberlist"}}],
-            "env": [{"name": "API_TOKEN", "value": "(removed)"}, {"name": "PORT", "value": "1"}],
-        },
-        "metadata": {"annotations": {}},
-    }  # fmt: skip
 
 
 TOKEN = "eyJhbGciOiJSUzI1NiIsImtpZCI6IjEifQ.eyJzdWIiOiJhYmNkZWZnaCJ9.c2lnbmF0dXJl"
