@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import signal
+from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Final
@@ -33,10 +34,18 @@ class StandaloneSpeakers:
         directory.mkdir(exist_ok=True)
         return directory
 
-    def start(self, node: str, *arguments: str, secret: str = SECRET, ipv6: bool = False) -> LabProcess:
+    def start(
+        self,
+        node: str,
+        *arguments: str,
+        secret: str = SECRET,
+        ipv6: bool = False,
+        program: Sequence[str] = (),
+    ) -> LabProcess:
         """Start the speaker of a node with the VIP `VIP4`.  `ipv6`: gossip uses IPv6.
 
-        `arguments` override the other flags, but `--vip` and `--peers` add to them.
+        `arguments` override the other flags, but `--vip` and `--peers` add to them.  `program` replaces
+        `crier-speaker`, for example with that of an earlier release.
         """
         if (last := self._processes.all.get(f"speaker-{node}")) is not None:
             last.popen.wait(STOP_TIMEOUT)
@@ -44,7 +53,8 @@ class StandaloneSpeakers:
         key.write_text(secret, encoding="utf-8")
         peers = ",".join(str(host.ipv6 if ipv6 else host.ipv4) for host in self._lan.nodes.values())
         command = [
-            *(entry_point("crier-speaker"), f"--vip={VIP4}", f"--peers={peers}", f"--key-file={key}"),
+            *(program or [entry_point("crier-speaker")]),
+            *(f"--vip={VIP4}", f"--peers={peers}", f"--key-file={key}"),
             *(f"--state-dir={self.directory(node) / 'state'}", *arguments),
         ]
         return self._processes.start(f"speaker-{node}", command, namespace=self._lan.nodes[node].netns)

@@ -14,7 +14,8 @@ Its main use is the address of the Kubernetes API server.  Start with `main.py`.
   address on `lo` with a lifetime of 3 s, and extends it every second.  So the kernel itself removes it after
   a crash or a hang, and no second process must watch the speaker (`kernel.py`).
 - The address is not on the LAN interface, where the kernel would reply to ARP requests after the speaker has
-  failed.  With `arp_ignore=1` and `arp_announce=2`, ARP messages never contain addresses of `lo`.
+  failed.  With `arp_ignore=3` and `arp_announce=2` on each interface, its ARP messages never contain a VIP.
+- One interface announces each VIP: that of its subnet (`interfaces.py`).
 - The address is not on `lo` of every machine, because local programs would always reach their own API server.
   `kubeadm join` would fail, because the joining machine has no API server yet.
 - Connections are reset when the VIP leaves a machine that still works.  Otherwise their clients would wait

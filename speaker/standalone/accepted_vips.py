@@ -6,7 +6,7 @@ speaker dies.  When a VIP moves away, its connections are reset and the address 
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Collection
 from typing import Final
 
 import trio
@@ -29,14 +29,18 @@ their senders have just received the new owner's gratuitous ARP."""
 DRAIN_TIME: Final = 2.0
 """Replaces `LINGER` if only the speaker stops, so that the application can finish running requests.  It
 must be less than the lifetime of an address, `kernel.LIFETIME`."""
+EXPIRY_TIME: Final = kernel.LIFETIME + 2.0
+"""Seconds after which the kernel has surely removed an address that nobody extends."""
 
 
 class AcceptedVips:
     """Makes this machine's kernel accept packets for exactly the VIPs that the machine owns."""
 
-    def __init__(self, interface: str) -> None:
-        """Start without VIPs.  `interface` is the LAN interface on which they are announced."""
-        self._interface = interface
+    def __init__(self, vips: Collection[Address]) -> None:
+        """Start without owning any of these VIPs."""
+        self._has_ipv4 = any(vip.version == 4 for vip in vips)
+        self._leftovers = [vip for vip in vips if kernel.is_on_loopback(vip)]
+        """The VIPs that an earlier process had when it crashed, or that another speaker has."""
         self._owned: set[Address] = set()
         self._released: dict[Address, float] = {}
         """The time at which each VIP that has moved away must be removed from the kernel."""
@@ -47,16 +51,17 @@ class AcceptedVips:
         self._stopping = False
         self._wakeup = Wakeup()
 
-    def accept(self, address: Address, old_owner: Address | None = None) -> None:
+    def accept(self, address: Address, interface: str, old_owner: Address | None = None) -> None:
         """Accept a VIP from now on.
 
-        `old_owner`: the machine that serves older connections, if only its speaker has stopped.
+        `interface` announces it.  `old_owner`: the machine that serves older connections, if only its speaker
+        has stopped.
         """
         self._released.pop(address, None)
         self._owned.add(address)
         # This kernel would reset the old owner's connections, so forward their packets for a while.
         if old_owner is not None and old_owner.version == address.version and address not in self._forwarding:
-            self._forward(address, old_owner)
+            self._forward(address, interface, old_owner)
         self._add_or_extend(address)
         self._wakeup.set()
 
@@ -71,6 +76,7 @@ class AcceptedVips:
 
     async def run(self) -> None:
         """Extend the lifetime of owned VIPs, and remove released ones.  Never returns."""
+        self._silence_arp()
         extend_at = trio.current_time() + EXTEND_INTERVAL
         while True:
             ends = (at for at, _ in self._forwarding.values())
@@ -88,6 +94,13 @@ class AcceptedVips:
             for address in [address for address, (at, _) in self._forwarding.items() if now >= at]:
                 self._forwarding.pop(address)[1].close()
             for address in [address for address, at in self._released.items() if now >= at]:
+                await self.remove(address)
+
+    async def close_leftovers(self) -> None:
+        """Reset the connections of the VIPs that a crashed process had, unless they have come back."""
+        await trio.sleep(EXPIRY_TIME)
+        for address in self._leftovers:
+            if not kernel.is_on_loopback(address):  # otherwise a running speaker extends it
                 await self.remove(address)
 
     async def remove(self, address: Address) -> None:
@@ -120,17 +133,13 @@ class AcceptedVips:
             await self.remove(address)
 
     def _silence_arp(self) -> None:
-        """Restore `arp_ignore` and `arp_announce`, which keep the kernel from replying for the VIPs.
+        """Keep the kernel from replying for the VIPs, also on new interfaces and after `sysctl --system`."""
+        if self._has_ipv4 and (changed := kernel.silence_arp()):
+            log.debug("arp_sysctls_set", interfaces=changed)
 
-        They get lost if the interface is deleted and created again, or if a program sets all sysctls.
-        """
-        with suppress(OSError):  # there is no such interface at the moment
-            if kernel.enable_strict_arp(self._interface):
-                log.info("arp_sysctls_set_again", interface=self._interface)
-
-    def _forward(self, address: Address, old_owner: Address) -> None:
+    def _forward(self, address: Address, interface: str, old_owner: Address) -> None:
         try:
-            forwarding = old_connections.forward(self._interface, address, old_owner)
+            forwarding = old_connections.forward(interface, address, old_owner)
         except OSError as problem:
             log.info("old_connections_not_forwarded", address=str(address), error=problem)
         else:

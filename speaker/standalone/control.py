@@ -51,7 +51,8 @@ from speaker.ipc.messages import (
 from speaker.metrics import Metrics
 from speaker.settings import ConflictPolicy
 from speaker.standalone.accepted_vips import AcceptedVips
-from speaker.standalone.election import Election, Machine, machine_name
+from speaker.standalone.election import Election, Machine, machine_name, vip_id
+from speaker.standalone.interfaces import Choice, choose_interface
 from speaker.standalone.kernel import Address
 from speaker.standalone.settings import Settings, VipSettings
 from speaker.standalone.status import Majority, StandaloneDocument, StandaloneVip
@@ -88,7 +89,7 @@ class Standalone:
     ) -> None:
         """Create the data plane and the election.
 
-        `me`: this machine's address in `--peers`.  `interface`: the interface that announces the VIPs.
+        `me`: this machine's address in `--peers`.  `interface`: the default interface; see `interfaces.py`.
         `stop` is called when the address has moved to another interface.  Then the speaker must start again.
         """
         self._settings, self._vips, self._me, self._interface = settings, vips, me, interface
@@ -96,7 +97,7 @@ class Standalone:
         self.has_changed_interface = False
         """True if this machine's address has moved to another interface."""
         self._node = machine_name(me)
-        self.accepted = AcceptedVips(interface)
+        self.accepted = AcceptedVips([vip.address for vip in vips])
         self.dataplane = DataPlane(
             DataPlaneSettings(
                 self._node,
@@ -108,7 +109,8 @@ class Standalone:
                 hiccup_time=settings.hiccup_time,
             ),
             config,
-            Excluded([f"^(?!{re.escape(interface)}$)"]),  # all other interfaces
+            # Pods come and go, and closing their packet sockets would stall this process.
+            Excluded([], keep=lambda link: link.on_lan or link.name == interface),
             on_responding=self._on_responding_changed,
         )
         # The greeting that a data plane process would send.  `membership`: gossip is on.
@@ -122,10 +124,12 @@ class Standalone:
         self._election.had_majority = settings.needs_majority and self._majority_file.exists()
         self._failures: dict[Address, str] = {vip.address: "not checked yet" for vip in vips if vip.check}
         """The reason why each failing check fails."""
+        self._choices: dict[Address, Choice] = {}
+        """The interface of each VIP."""
         self._generation = 0
         self._sent_vips: tuple[Vip, ...] | None = None
         self._logged_obstacle = ""
-        """Why this machine can own no VIP, as it was logged last; "" if it can."""
+        """Why this machine cannot own some VIPs, as it was logged last; "" if it can."""
         self._wakeup = Wakeup()
         self.metrics = Metrics(
             self._node, self._state, announced=self._announced, more=process_metrics.families()
@@ -143,6 +147,7 @@ class Standalone:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._receive)
             nursery.start_soon(self.accepted.run)
+            nursery.start_soon(self.accepted.close_leftovers)
             for vip in self._vips:
                 if vip.check is not None:
                     interval = self._settings.check_interval / 1000
@@ -192,7 +197,7 @@ class Standalone:
         """Let the kernel accept a VIP from now on, or no longer."""
         address = ip_address(text)
         if is_responding:
-            self.accepted.accept(address, self._find_stopped_owner(address))
+            self.accepted.accept(address, self._choices[address].interface, self._find_stopped_owner(address))
         else:
             self.accepted.release(address)
 
@@ -241,17 +246,45 @@ class Standalone:
         election, machines = self._election, tuple(self._machines())
         passing = {vip.address for vip in self._vips} - self._failures.keys()
         had_majority = election.had_majority
-        election.update(passing, machines)
+        self._choose_interfaces()
+        election.update(passing, machines, off_lan=self._list_vips_off_lan())
         if election.had_majority and not had_majority and self._settings.needs_majority:
             self._remember_majority()
         self._report_obstacle()
         self.dataplane.set_minimum_members(election.needed_peers)
         self.dataplane.set_ranks(election.ranks)
-        vips = election.list_vips_with_candidates(machines, (self._interface,))
+        interfaces = {address: choice.interface for address, choice in self._choices.items()}
+        vips = election.list_vips_with_candidates(machines, interfaces)
         if vips != self._sent_vips:
             self._sent_vips = vips
             self._generation += 1
             await self._send(DesiredState(self._generation, vips))
+
+    def _choose_interfaces(self) -> None:
+        """Choose each VIP's interface again, because interfaces and addresses come and go."""
+        subnets, is_named = self.dataplane.l2.subnets.interfaces, bool(self._settings.interface)
+        has_failed = self._has_failed(self._interface)
+        for vip in self._vips:
+            choice = choose_interface(
+                vip.address, subnets, self._interface, is_named=is_named, has_failed=has_failed
+            )
+            if choice != self._choices.get(vip.address):
+                self._choices[vip.address] = choice
+                log.info("interface_chosen", vip=str(vip.address), interface=choice.interface)
+                if not choice.is_in_subnet:
+                    why = "no interface is in its subnet: hosts need a route to the VIP"
+                    log.warning("vip_outside_the_lan", vip=str(vip.address), why=why)
+
+    def _has_failed(self, interface: str) -> bool:
+        return self.dataplane.l2.carrier.have_all_failed(frozenset({interface}), trio.current_time())
+
+    def _list_vips_off_lan(self) -> set[Address]:
+        """Return the VIPs in whose subnets this machine has no interface, or one that has failed."""
+        failed = self.dataplane.core.own.metadata.unable  # for longer than a hiccup
+        choices = self._choices.items()
+        return {
+            address for address, choice in choices if not choice.is_in_subnet or vip_id(address) in failed
+        }
 
     def _machines(self) -> Iterator[Machine]:
         """Yield the other machines, each with the ranks from its gossip metadata."""
@@ -275,10 +308,10 @@ class Standalone:
             log.warning("majority_not_remembered", file=str(self._majority_file), error=problem)
 
     def _report_obstacle(self) -> None:
-        """Log why this machine can own no VIP, whatever its checks say."""
+        """Log why this machine cannot own some VIPs, whatever their checks say."""
         election, text, remedy = self._election, "", ""
-        if self.dataplane.l2.carrier.have_all_failed(frozenset({self._interface}), trio.current_time()):
-            text = f"interface {self._interface} has no carrier, is down or is part of a bridge"
+        if failed := sorted(filter(self._has_failed, {each.interface for each in self._choices.values()})):
+            text = f"interface {', '.join(failed)} has no carrier, is down or is part of a bridge"
         elif not election.has_quorum:
             count = len(self._settings.peers)
             text = f"{election.reachable} of {count} peers reachable, {election.needed_peers} needed"

@@ -14,6 +14,9 @@ takes a rank of `FAILING` or more.  Such ranks count only while no reachable mac
     A's check succeeds again      3           2           B
     A's check fails, then B's     2**32 - 1   2**32 - 2   B
 
+A healthy machine without a working interface in the VIP's subnet takes a rank of `OFF_LAN` or more.  So it
+gets the VIP only if no machine is in that subnet, as with a routed VIP, and preempts none when it is back.
+
 If a majority is required, a machine that does not reach one is no candidate.  There is one exception: as long
 as a machine has never seen a majority, it may be the first machine of a new cluster.
 """
@@ -30,8 +33,8 @@ from speaker.ipc.connectivity import find_majority
 from speaker.ipc.messages import Vip
 from speaker.standalone.kernel import Address
 
-NETWORK_ID = 1
-"""Identifies a VIP's set of interfaces for the data plane.  All VIPs have the same interface here."""
+OFF_LAN: Final = 1 << 30
+"""The lowest rank of a healthy machine that has no working interface in the VIP's subnet."""
 FAILING: Final = 1 << 31
 """The lowest rank of a machine whose check has succeeded earlier and fails now."""
 
@@ -55,13 +58,18 @@ def machine_name(address: Address) -> str:
 
 
 def vip_id(address: Address) -> int:
-    """Return the number of a VIP in gossip metadata.  It is the same on all machines."""
+    """Return the number of a VIP in gossip metadata, and its network ID.  It is the same on all machines."""
     return zlib.crc32(address.packed)
 
 
-def _rank_behind_passing(ranks: Iterable[int]) -> int:
-    """Return the rank of a machine whose check begins to succeed: behind all healthy machines."""
-    return 1 + max((rank for rank in ranks if rank < FAILING), default=0)
+def _is_in_tier(rank: int, first: int) -> bool:
+    """Return whether a rank is that of a healthy machine on the VIP's LAN (`first` 0) or off it."""
+    return first <= rank < first + OFF_LAN
+
+
+def _rank_behind_passing(ranks: Iterable[int], first: int) -> int:
+    """Return the rank of a machine whose check begins to succeed: behind all healthy machines of its tier."""
+    return 1 + max((rank for rank in ranks if _is_in_tier(rank, first)), default=first)
 
 
 def _rank_before_failing(ranks: Iterable[int]) -> int:
@@ -103,10 +111,16 @@ class Election:
     def has_quorum(self) -> bool:
         return self.reachable >= self.needed_peers
 
-    def update(self, passing: AbstractSet[Address], machines: Iterable[Machine]) -> None:
+    def update(
+        self,
+        passing: AbstractSet[Address],
+        machines: Iterable[Machine],
+        off_lan: AbstractSet[Address] = frozenset(),
+    ) -> None:
         """Decide about this machine's ranks.
 
-        `passing`: VIPs whose check succeeds here.  `machines`: all other gossip members.
+        `passing`: VIPs whose check succeeds here.  `machines`: all other gossip members.  `off_lan`: VIPs in
+        whose subnets this machine has no working interface.
         """
         others = tuple(machines)
         self.reachable = 1 + sum(other.reachable and other.name in self._peers for other in others)
@@ -114,19 +128,19 @@ class Election:
         for address in self._vips:
             number = vip_id(address)
             ranks = [other.ranks[number] for other in others if number in other.ranks]
-            is_candidate = self.ranks.get(number, FAILING) < FAILING
+            own, first = self.ranks.get(number, FAILING), OFF_LAN if address in off_lan else 0
             if not self.has_quorum:
                 # With its old rank, it would take the VIP back from the majority when it returns.
                 self.ranks.pop(number, None)
-            elif address in passing and not is_candidate:
-                self.ranks[number] = _rank_behind_passing(ranks)
-            elif address not in passing and is_candidate:
+            elif address in passing and not _is_in_tier(own, first):
+                self.ranks[number] = _rank_behind_passing(ranks, first)
+            elif address not in passing and own < FAILING:
                 self.ranks[number] = _rank_before_failing(ranks)
 
     def list_vips_with_candidates(
-        self, machines: Iterable[Machine], interfaces: tuple[str, ...]
+        self, machines: Iterable[Machine], interfaces: Mapping[Address, str]
     ) -> tuple[Vip, ...]:
-        """Return the VIPs that have candidates.  `interfaces`: the interfaces that announce them here."""
+        """Return the VIPs that have candidates.  `interfaces`: the interface that announces each here."""
         ranks = {other.name: other.ranks for other in machines if other.reachable} | {self._me: self.ranks}
         vips: list[Vip] = []
         for address in self._vips:
@@ -138,5 +152,5 @@ class Election:
                 has_healthy = order[0][0] < FAILING
                 names = tuple(name for rank, name in order if (rank < FAILING) == has_healthy)
                 # (): the VIP belongs to no Kubernetes Service.
-                vips.append(Vip(str(address), (), names, interfaces, NETWORK_ID))
+                vips.append(Vip(str(address), (), names, (interfaces[address],), number))
         return tuple(vips)

@@ -4,9 +4,12 @@ kube-proxy does this for Services.  Without Kubernetes, the owner of a VIP puts 
 interface.  The address has a lifetime of a few seconds, which the speaker extends every second.  So the
 kernel removes it if the speaker is killed, is stopped or hangs.
 
-The kernel must neither reply to ARP requests for the address nor use it in requests of its own, because it
-would go on after the speaker has failed.  So `enable_strict_arp` sets two sysctls of the interface, as
-kube-proxy does with `strictARP`.  IPv6 needs no such setting.
+Another program, such as keepalived, may have the same address on this machine.  That address and its
+connections are left alone.
+
+The kernel must neither reply to ARP requests for a VIP nor use it in requests of its own, on any interface,
+because it would go on after the speaker has failed.  `silence_arp` sets two sysctls for that.  IPv6 needs no
+such setting.
 
 This module encodes netlink itself, because pyroute2 would take 12 MiB of memory.
 """
@@ -21,7 +24,7 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from crier.net import netlink
+from crier.net import netlink, rtnetlink
 from crier.net.netlink import encode_attribute
 
 Address: TypeAlias = IPv4Address | IPv6Address
@@ -40,12 +43,18 @@ _U32: Final = struct.Struct("=I")
 _SETLINK, _NEWADDR, _DELADDR = 19, 20, 21
 _REPLACE, _CREATE = 0x100, 0x400
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_FLAGS = 1, 2, 6, 8
-_IFA_F_NODAD: Final = 0x02
+_IFA_F_NODAD, _IFA_F_DEPRECATED, _IFA_F_PERMANENT = 0x02, 0x20, 0x80
 _SCOPE_HOST: Final = 254
 _IFLA_AF_SPEC: Final = 26
 _IFLA_INET_CONF: Final = 1
-_ARP_SYSCTLS: Final = {"arp_announce": (18, 2), "arp_ignore": (19, 1)}
-"""For each sysctl its number, and the value that keeps addresses of other interfaces out of ARP messages."""
+_ARP_ANNOUNCE, _ARP_IGNORE = 18, 19
+
+_SYSCTLS: Final = Path("/proc/sys/net/ipv4/conf")
+_ANNOUNCE_OWN_ADDRESS: Final = 2
+"""The `arp_announce` with which the sender of a request is always an address of the interface."""
+_IGNORE_HOST_SCOPE: Final = 3
+"""The `arp_ignore` that hides only addresses with the scope `host`, as the VIPs have.  All other values but 0
+hide more."""
 
 # linux/inet_diag.h, linux/sock_diag.h
 _DIAG_BY_FAMILY, _DIAG_DESTROY = 20, 21
@@ -57,8 +66,36 @@ _ALL_BUT_LISTENING: Final = 0xFFF & ~(1 << 10)
 """A mask with one bit for each TCP state.  TCP_LISTEN is 10."""
 
 
+def check_permission() -> None:
+    """Raise OSError without the capability NET_ADMIN.  The request changes nothing."""
+    netlink.change(_SETLINK, 0, _LINK.pack(socket.AF_UNSPEC, 0, LOOPBACK, 0, 0))
+
+
+def is_on_loopback(address: Address) -> bool:
+    """Return whether a speaker has put the address on `lo`.  Raises OSError."""
+    return any(map(_is_of_speaker, _find(address, LOOPBACK)))
+
+
+def _find(address: Address, interface: int = 0) -> list[rtnetlink.AddressSeen]:
+    """Return the kernel's entries of an address on the interface with this index; 0 means on all."""
+    query = rtnetlink.encode_address_filter(_family(address), interface)
+    messages = netlink.read_table(
+        netlink.ROUTING, rtnetlink.GETADDR, query, lambda body: address.packed in body
+    )
+    entries = (rtnetlink.decode_address(message.body) for message in messages)
+    return [entry for entry in entries if entry is not None and entry.address == address.packed]
+
+
+def _is_of_speaker(entry: rtnetlink.AddressSeen) -> bool:
+    """Return whether an address is on `lo`, deprecated, and has a lifetime, like a VIP."""
+    flags = entry.flags & (_IFA_F_DEPRECATED | _IFA_F_PERMANENT)
+    return entry.index == LOOPBACK and flags == _IFA_F_DEPRECATED
+
+
 def add_to_loopback(address: Address) -> None:
     """Accept packets for this address for the next `LIFETIME` seconds.  Raises OSError if that fails."""
+    if not all(map(_is_of_speaker, _find(address, LOOPBACK))):
+        return  # the kernel accepts them already, and the lifetime would end another program's address
     # struct ifa_cacheinfo.  The preferred lifetime of 0 makes the address deprecated, so that it is never the
     # source address of a new connection.
     lifetime = struct.pack("=IIII", 0, LIFETIME, 0, 0)
@@ -67,44 +104,68 @@ def add_to_loopback(address: Address) -> None:
 
 
 def remove_from_loopback(address: Address) -> None:
-    """Accept no more packets for this address.  Raises OSError if that fails."""
+    """Undo `add_to_loopback`.  Raises OSError if that fails."""
     try:
-        netlink.change(_DELADDR, 0, _on_loopback(address))
+        if is_on_loopback(address):
+            netlink.change(_DELADDR, 0, _on_loopback(address))
     except OSError as problem:
         if problem.errno != errno.EADDRNOTAVAIL:  # otherwise its lifetime is over
             raise
 
 
-def enable_strict_arp(interface: str) -> bool:
-    """Let the kernel use only the interface's own addresses in ARP messages.
+def silence_arp() -> list[str]:
+    """Keep the VIPs out of the kernel's ARP messages on all interfaces.  Return those that were changed."""
+    changed = []
+    general = _read_arp_sysctls("all")
+    for interface in sorted({entry.name for entry in _SYSCTLS.iterdir()} - {"all", "default", "lo"}):
+        with suppress(OSError):  # it has just been deleted
+            if changes := _choose_arp_sysctls(general, _read_arp_sysctls(interface)):
+                _write_sysctls(interface, changes)
+                changed.append(interface)
+    return changed
 
-    Return False if this is set already.  Raises OSError if it cannot be set.
-    """
-    missing = {
-        number: value for name, (number, value) in _ARP_SYSCTLS.items() if _read(name, interface) < value
-    }
-    if not missing:
-        return False
-    setting = b"".join(encode_attribute(number, _U32.pack(value)) for number, value in missing.items())
+
+def _choose_arp_sysctls(general: dict[int, int], own: dict[int, int]) -> dict[int, int]:
+    """Return the sysctls to change on an interface.  The kernel uses the greater of the two values."""
+    changes = {}
+    if max(general[_ARP_ANNOUNCE], own[_ARP_ANNOUNCE]) < _ANNOUNCE_OWN_ADDRESS:
+        changes[_ARP_ANNOUNCE] = _ANNOUNCE_OWN_ADDRESS
+    # kube-proxy's `strictARP` may set the general value to 1 later.  A 3 would override that.
+    wanted = 0 if general[_ARP_IGNORE] else _IGNORE_HOST_SCOPE
+    if own[_ARP_IGNORE] in (0, _IGNORE_HOST_SCOPE) and own[_ARP_IGNORE] != wanted:
+        changes[_ARP_IGNORE] = wanted
+    return changes
+
+
+def _read_arp_sysctls(interface: str) -> dict[int, int]:
+    names = {_ARP_ANNOUNCE: "arp_announce", _ARP_IGNORE: "arp_ignore"}
+    return {number: int((_SYSCTLS / interface / name).read_bytes()) for number, name in names.items()}
+
+
+def _write_sysctls(interface: str, values: dict[int, int]) -> None:
+    """Set IPv4 sysctls of an interface by netlink, because /proc/sys is read-only in a container."""
+    setting = b"".join(encode_attribute(number, _U32.pack(value)) for number, value in values.items())
     # Nest the attributes, from the innermost to the outermost.
     for kind in (_IFLA_INET_CONF, socket.AF_INET, _IFLA_AF_SPEC):
         setting = encode_attribute(kind, setting)
     link = _LINK.pack(socket.AF_UNSPEC, 0, socket.if_nametoindex(interface), 0, 0)
     netlink.change(_SETLINK, 0, link + setting)
-    return True
 
 
 def close_connections(address: Address) -> int:
-    """Reset all TCP connections of this machine that use the address.  Return their number.
+    """Reset the TCP connections that end at this address on this machine.  Return their number.
 
     Otherwise the other ends would wait for data until a timeout.  Raises OSError if that fails.
     """
-    wanted = {address.packed.ljust(16, b"\0"), _mapped(address)}
+    if not all(map(_is_of_speaker, _find(address))):
+        return 0  # another program keeps the address here, so they go on working
+    wanted = {(_family(address), address.packed.ljust(16, b"\0")), (socket.AF_INET6, _mapped(address))}
 
     def is_wanted(message: netlink.Message) -> bool:
-        identity = _DIAG_SOCKET.unpack_from(message.body)[2]  # `struct inet_diag_sockid`
-        # After the two ports come the source and the destination address, 16 bytes each.
-        return identity[4:20] in wanted or identity[20:36] in wanted
+        family, _, identity = _DIAG_SOCKET.unpack_from(message.body)
+        # In `struct inet_diag_sockid`, the local address follows the two ports.  The remote address does not
+        # count: this machine's programs may be clients of the VIP's new owner.
+        return (family, identity[4:20]) in wanted
 
     closed = 0
     with netlink.open_socket(netlink.SOCK_DIAG) as sock:
@@ -127,13 +188,10 @@ def _mapped(address: Address) -> bytes:
     return address.packed if address.version == 6 else b"\0" * 10 + b"\xff\xff" + address.packed
 
 
+def _family(address: Address) -> int:
+    return socket.AF_INET if address.version == 4 else socket.AF_INET6
+
+
 def _on_loopback(address: Address) -> bytes:
-    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-    head = _ADDRESS.pack(family, address.max_prefixlen, 0, _SCOPE_HOST, LOOPBACK)
+    head = _ADDRESS.pack(_family(address), address.max_prefixlen, 0, _SCOPE_HOST, LOOPBACK)
     return head + b"".join(encode_attribute(kind, address.packed) for kind in (_IFA_LOCAL, _IFA_ADDRESS))
-
-
-def _read(sysctl: str, interface: str) -> int:
-    """Return the value in use, which is the greater one of the interface's and the general value."""
-    files = (Path(f"/proc/sys/net/ipv4/conf/{scope}/{sysctl}") for scope in ("all", interface))
-    return max(int(file.read_text(encoding="ascii")) for file in files)

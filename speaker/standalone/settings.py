@@ -147,7 +147,8 @@ class Settings:
         "--interface",
         _interface,
         metavar="NAME",
-        help="interface that announces the VIPs; empty: the one with this machine's address in --peers",
+        help="interface that announces the VIPs, except those in another interface's subnet; empty: the one"
+        " with this machine's address in --peers",
     )
     key_file: Path | None = flags.setting(
         "--key-file",

@@ -10,27 +10,34 @@ from __future__ import annotations
 
 import json
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
 
+from crier.net import arp
+from crier.net.ethernet import ETH_P_ARP
 from lab.host import netns, run_directory
 from lab.host.process import Processes
 from lab.lan import Lan
 from lab.standalone import VIP4, VIP6, StandaloneSpeakers, accepts
+from tests.e2e.migration import releases
 from tests.tools.waiting import PATIENCE, eventually
 
 pytestmark = pytest.mark.system
 
 CHECK = "--check=http://127.0.0.1:8080/"
 NODES = ("node-1", "node-2", "node-3")
+SECOND_VIP = IPv4Address("172.31.0.200")
 MAX_MEMORY = 46 * 1024
 """Largest resident memory of a speaker in KiB."""
 
@@ -43,7 +50,7 @@ class Machines:
         self.lan.up()
         self.processes = Processes(run)
         self.speakers = StandaloneSpeakers(run, self.lan, self.processes)
-        self._anchors = {}
+        self._switch, self._anchors = run.netns("switch"), {}
         for node in NODES:
             # `holders` finds the network namespace of a machine through this process.
             anchor = self.processes.start(f"anchor-{node}", ["sleep", "600"], namespace=self.host(node).netns)
@@ -62,6 +69,35 @@ class Machines:
     def end(self, name: str, number: signal.Signals = signal.SIGKILL) -> None:
         self.processes.all[name].expected = True  # its end is no error
         self.processes.all[name].send(number)
+
+    def plug_in(self, name: str, interface: str, address: str, bridge: str) -> None:
+        """Give a host a further interface.  The bridge `lan` is the first LAN, and `fabric` another one."""
+        host, port = self.host(name).netns, f"{interface}-{name}"
+        netns.ip(
+            self._switch,
+            f"link add {port} type veth peer name {interface} netns {host}",
+            f"link set {port} master {bridge} up",
+        )
+        netns.ip(host, f"address add {address} dev {interface} metric 9", f"link set {interface} up")
+
+    def set_carrier(self, name: str, interface: str, state: str) -> None:
+        netns.ip(self._switch, f"link set {interface}-{name} {state}")
+
+    def list_replying_macs(self, interface: str, vip: IPv4Address) -> set[str]:
+        """Return the MAC addresses that reply within a second when the client sends an ARP request."""
+
+        def ask() -> set[str]:
+            macs = set()
+            with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as sock, suppress(TimeoutError):
+                sock.bind((interface, ETH_P_ARP))
+                sock.settimeout(1)
+                sock.send(arp.probe(sock.getsockname()[4], vip.packed))
+                for _ in range(100):
+                    if (frame := sock.recv(128))[28:32] == vip.packed:
+                        macs.add(frame[22:28].hex(":"))
+            return macs
+
+        return netns.inside(self.host("client").netns, ask)
 
     def holders(self, vip: IPv4Address | IPv6Address = VIP4) -> list[str]:
         """Return the machines whose kernel accepts packets for the VIP."""
@@ -228,6 +264,73 @@ async def test_an_address_of_another_host_and_a_wrong_key() -> None:
         await lab.until(lambda: "has it already" in lab.log("node-2"), "node-1 is another host for it")
         assert "no installed keys could decrypt the message" in lab.log("node-2")
         assert lab.holders() == ["node-1"]
+
+
+async def test_each_vip_is_announced_on_the_interface_of_its_subnet() -> None:
+    """eth1 is a second interface in the first LAN, and eth2 is in another LAN."""
+    async with machines() as lab:
+        lab.plug_in("client", "eth2", "172.31.0.100/24", "fabric")
+        for number, node in enumerate(NODES[:2], 21):
+            lab.speakers.start(node, f"--vip={SECOND_VIP}")
+            await lab.until_held("node-1")
+            await lab.until(partial(lambda node: "vip_outside_the_lan" in lab.log(node), node), "it warns")
+            lab.plug_in(node, "eth1", f"172.30.0.{number}/24", "lan")
+            lab.plug_in(node, "eth2", f"172.31.0.{number}/24", "fabric")
+        await lab.until_candidates(2, vip=1)
+
+        async def until_served_by(node: str) -> None:
+            link = netns.run("ip", "-n", lab.host(node).netns, "-json", "link", "show", "eth2")
+            async for attempt in eventually():
+                with attempt:
+                    assert lab.holders(SECOND_VIP) == [node], lab.logs()
+                    assert lab.list_replying_macs("eth2", SECOND_VIP) == {json.loads(link)[0]["address"]}
+                    assert "Directory listing" in lab.curl("client", f"http://{SECOND_VIP}:8080/")
+                    assert lab.list_replying_macs("eth0", VIP4) == {lab.host("node-1").mac}
+
+        await until_served_by("node-1")
+        assert not lab.list_replying_macs("eth0", SECOND_VIP)
+        assert not lab.list_replying_macs("eth2", VIP4)
+        lab.set_carrier("node-1", "eth2", "down")
+        await until_served_by("node-2")
+        lab.set_carrier("node-1", "eth2", "up")
+        await lab.until(lambda: "candidate_again" in lab.log("node-1"), "the interface works again")
+        await until_served_by("node-2")
+        netns.ip(lab.host("node-2").netns, "link del eth2")
+        await until_served_by("node-1")
+
+
+async def test_a_standby_that_starts_touches_nothing_and_says_why_its_check_fails() -> None:
+    async with machines() as lab:
+        lab.speakers.start("node-1", CHECK)
+        await lab.until_held("node-1")
+        standby = lab.host("node-2").netns
+        netns.ip(standby, f"address add {SECOND_VIP} dev lo")
+        with netns.inside(standby, lambda: socket.create_connection((str(VIP4), 8080), PATIENCE)) as client:
+            lab.speakers.start("node-2", f"--vip={SECOND_VIP}", "--check=/bin/sh -c 'echo ill >&2; exit 1'")
+            await lab.until(lambda: "check_failed" in lab.log("node-2"), "the check fails")
+            client.sendall(b"GET / HTTP/1.0\r\n\r\n")
+            assert client.recv(12) == b"HTTP/1.0 200"
+        assert lab.holders(SECOND_VIP) == ["node-2"]
+        failed = next(json.loads(line) for line in lab.log("node-2").splitlines() if "check_failed" in line)
+        assert (failed["level"], failed["why"]) == ("warn", "exit status 1: ill")
+
+
+async def test_a_rolling_update_and_the_way_back_keep_one_owner(tmp_path: Path) -> None:
+    earlier = releases.programs("bb3150cd", tmp_path).speaker
+    async with machines() as lab:
+        for node in NODES:
+            lab.speakers.start(node, CHECK, program=earlier)
+            await lab.until_held("node-1")
+        await lab.until_candidates(3)
+        for program, node in product(((), earlier), NODES):
+            (owner,) = lab.holders()
+            lab.speakers.signal(node, signal.SIGTERM)
+            owner = await lab.until_held(*({owner} - {node} or {*NODES} - {node}))
+            lab.speakers.start(node, CHECK, program=program)
+            await lab.until_candidates(3)
+            assert lab.holders() == [owner], lab.logs()
+            assert lab.list_replying_macs("eth0", VIP4) == {lab.host(owner).mac}
+        assert not any("conflict" in lab.log(node) for node in NODES)
 
 
 async def test_the_process_is_small_and_has_no_kubernetes_client() -> None:

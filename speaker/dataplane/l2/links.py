@@ -11,7 +11,7 @@ does not hide the failure of an interface on the LAN.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
@@ -134,8 +134,12 @@ class Excluded:
     An expression may match any part of the name.
     """
 
-    def __init__(self, patterns: Sequence[str]) -> None:
-        """Compile the expressions.  Raises ValueError, which names the expression, if one is invalid."""
+    def __init__(self, patterns: Sequence[str], keep: Callable[[Link], bool] = lambda _: True) -> None:
+        """Compile the expressions.  Raises ValueError, which names the expression, if one is invalid.
+
+        Of the other interfaces, only those for which `keep` returns True are used.
+        """
+        self.keep = keep
         self._patterns = [go_regexp.compile_pattern(pattern) for pattern in patterns]
 
     def __contains__(self, name: str) -> bool:
@@ -247,7 +251,7 @@ class LinkTable:
         """Return the interfaces on which VIPs are announced, sorted by index.  `routes`: see `subnets`."""
         topology = self._find_topology(routes)
         links = (self._qualify(self._links[index], topology) for index in sorted(self._not_excluded))
-        return tuple(link for link in links if link is not None)
+        return tuple(link for link in links if link is not None and self._excluded.keep(link))
 
     def addresses(self) -> dict[str, str]:
         """Return the name of the interface for each IP address of the node, except link-local addresses."""

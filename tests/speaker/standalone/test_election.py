@@ -14,6 +14,7 @@ from speaker.standalone.election import Election, Machine, vip_id
 
 VIP, OTHER_VIP = ip_address("192.0.2.10"), ip_address("2001:db8::10")
 NAMES = ("a", "b", "c")
+INTERFACES = {VIP: "eth0", OTHER_VIP: "eth0"}
 
 
 class Cluster:
@@ -24,6 +25,7 @@ class Cluster:
             name: Election(name, frozenset(names), [VIP], needs_majority=needs_majority) for name in names
         }
         self.passing = dict.fromkeys(names, True)
+        self.off_lan: set[str] = set()
         self.sides = dict.fromkeys(names, 0)
         """Machines reach each other if they are on the same side."""
 
@@ -37,7 +39,11 @@ class Cluster:
     def update(self, *names: str) -> None:
         """Let these machines, or all, decide in turn.  So a first `update()` ranks them a, b, c."""
         for name in names or tuple(self.elections):
-            self.elections[name].update({VIP} if self.passing[name] else set(), self.machines(name))
+            passing, off_lan = (
+                {VIP} if self.passing[name] else set(),
+                {VIP} if name in self.off_lan else set(),
+            )
+            self.elections[name].update(passing, self.machines(name), off_lan)
 
     def update_at_once(self) -> None:
         """Let all machines decide before the gossip about any of these decisions arrives."""
@@ -48,7 +54,7 @@ class Cluster:
     def owner(self, me: str) -> str | None:
         """Return the owner that this machine finds among the machines that it reaches."""
         reachable = {me} | {machine.name for machine in self.machines(me) if machine.reachable}
-        for vip in self.elections[me].list_vips_with_candidates(self.machines(me), ("eth0",)):
+        for vip in self.elections[me].list_vips_with_candidates(self.machines(me), INTERFACES):
             return next((name for name in vip.candidates if name in reachable), None)  # sorted by rank
         return None
 
@@ -67,11 +73,24 @@ def test_a_machine_that_returns_does_not_take_the_vip_back() -> None:
     cluster.passing["a"] = True
     cluster.update()
     assert cluster.owners() == {"b"}
-    assert cluster.elections["b"].list_vips_with_candidates(cluster.machines("b"), ())[0].candidates == (
+    assert cluster.elections["b"].list_vips_with_candidates(cluster.machines("b"), INTERFACES)[
+        0
+    ].candidates == (
         "b",
         "c",
         "a",
     )
+
+
+def test_a_machine_outside_the_subnet_is_the_last_resort_and_preempts_none_when_it_is_back() -> None:
+    cluster = Cluster(*NAMES)
+    for off_lan, owner in [("abc", "a"), ("ac", "b"), ("", "b"), ("b", "a"), ("", "a"), ("ac", "b")]:
+        cluster.off_lan = set(off_lan)
+        cluster.update()
+        assert cluster.owners() == {owner}
+    cluster.passing["b"] = False
+    cluster.update()
+    assert cluster.owners() == {"a"}
 
 
 def test_the_first_machine_gets_the_vip_alone_and_later_ones_join() -> None:
@@ -154,7 +173,7 @@ def test_each_vip_has_its_own_order() -> None:
     election = Election("a", frozenset("ab"), [VIP, OTHER_VIP], needs_majority=False)
     other = Machine("b", {vip_id(VIP): 1})  # b has rank 1 for `VIP`, and none for `OTHER_VIP`
     election.update({VIP, OTHER_VIP}, [other])
-    orders = {vip.address: vip.candidates for vip in election.list_vips_with_candidates([other], ("eth0",))}
+    orders = {vip.address: vip.candidates for vip in election.list_vips_with_candidates([other], INTERFACES)}
     assert orders == {str(VIP): ("b", "a"), str(OTHER_VIP): ("a",)}
 
 

@@ -1,8 +1,8 @@
 """VIPs in the kernel of a machine without Kubernetes.
 
 The owner of a VIP adds it to `lo` as an address with a short lifetime, and removes it again.
-`enable_strict_arp` sets arp_ignore=1 and arp_announce=2, so that only the speaker replies to ARP, and returns
-whether it has changed them.  `lan` makes network namespaces in 10.77.0.0/24 and fd77::/64 for the scripts.
+`silence_arp` sets sysctls, so that only the speaker replies to ARP, and returns the interfaces that it has
+changed.  `lan` makes network namespaces in 10.77.0.0/24 and fd77::/64 for the scripts.
 Adding a VIP twice, or removing an absent one, is no error.  `close_connections` returns how many it resets.
 A cluster's speakers (the DaemonSet) find such a VIP with `read_addresses`, so that no Service gets it.
 """
@@ -30,8 +30,8 @@ from ipaddress import ip_address
 from speaker.dataplane.l2.link_watch import read_addresses
 from speaker.standalone import kernel
 
-assert kernel.enable_strict_arp("eth0")
-assert not kernel.enable_strict_arp("eth0"), "it is set already"
+assert kernel.silence_arp() == ["eth0", "eth1"]
+assert not kernel.silence_arp(), "it is set already"
 vips = [ip_address(text) for text in sys.argv[1:]]
 for vip in vips:
     kernel.remove_from_loopback(vip)
@@ -76,6 +76,8 @@ def test_the_kernel_accepts_vips_and_resets_their_connections() -> None:
     with lan(["server", "client"]) as (server, client):
         vips = ("10.77.0.200", "fd77::200")
         mac = server.mac()
+        server.attach("eth1")
+        server.ip("address", "add", "10.77.0.201/32", "dev", "lo")  # of another program
         for vip in vips:  # the speaker replies to ARP and NDP, but none runs here
             client.ip("neigh", "add", vip, "lladdr", mac, "dev", "eth0", "nud", "permanent")
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
@@ -85,7 +87,9 @@ def test_the_kernel_accepts_vips_and_resets_their_connections() -> None:
         ):
             assert serving.stdout.readline() == "ready\n"
             assert calling.stdout.readline() == "connected\n"
-            assert first_answer(client, vips[0], server.ipv4) == server.ipv4, "not for the VIP"
+            assert first_answer(client, vips[0], "10.77.0.201") == "10.77.0.201", (
+                "on no interface for the VIP"
+            )
             serving.stdin.write("\n")  # lets `SERVER` go on to `close_connections`
             serving.stdin.flush()
             assert calling.stdout.read() == "reset\nreset\n"
@@ -95,35 +99,103 @@ def test_the_kernel_accepts_vips_and_resets_their_connections() -> None:
 
 LOST_SETTINGS = """
 import subprocess, trio
+from ipaddress import ip_address
 from pathlib import Path
+from speaker.standalone.accepted_vips import AcceptedVips
+from trio.testing import MockClock
+
+async def check(command, interface, ignore):
+    subprocess.run(command.split(), check=True)
+    await trio.sleep(2)
+    directory = Path("/proc/sys/net/ipv4/conf", interface)
+    settings = [int((directory / name).read_text()) for name in ("arp_ignore", "arp_announce")]
+    assert settings == [ignore, 2], (command, settings)
+
+async def main():
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(AcceptedVips([ip_address("10.77.0.200")]).run)
+        await check("sysctl -qw net.ipv4.conf.eth0.arp_ignore=2", "eth0", 2)
+        await check("sysctl -qw net.ipv4.conf.eth0.arp_ignore=0", "eth0", 3)
+        await check("ip link add eth1 type veth peer name eth2", "eth1", 3)
+        await check("sysctl -qw net.ipv4.conf.all.arp_ignore=1", "eth0", 0)  # kube-proxy's strictARP
+        nursery.cancel_scope.cancel()
+
+trio.run(main, clock=MockClock(autojump_threshold=0))
+"""
+
+
+def test_the_arp_settings_reach_new_interfaces_and_weaken_no_stricter_one() -> None:
+    with lan(["server"]) as (server,):
+        server.run(sys.executable, "-c", LOST_SETTINGS)
+
+
+BESIDE_OTHERS = """
+import socket, subprocess, sys, trio
+from ipaddress import ip_address
 from speaker.standalone import kernel
 from speaker.standalone.accepted_vips import AcceptedVips
 from trio.testing import MockClock
 
-def settings():
-    directory = Path("/proc/sys/net/ipv4/conf/eth0")
-    return [int((directory / name).read_text()) for name in ("arp_ignore", "arp_announce")]
+vip = ip_address(sys.argv[1])
+listener = socket.create_server(("::", 80), family=socket.AF_INET6, dualstack_ipv6=True)
 
-async def run(*commands):
-    for command in commands:
-        subprocess.run(["ip", *command.split()], check=True)
-    with trio.move_on_after(2):
-        await AcceptedVips("eth0").run()
+def ip(words):
+    return subprocess.check_output(["ip", *words.split()], text=True)
 
-kernel.enable_strict_arp("eth0")
-Path("/proc/sys/net/ipv4/conf/eth0/arp_ignore").write_text("0")  # another program sets all sysctls
-trio.run(run, clock=MockClock(autojump_threshold=0))
-assert settings() == [1, 2], settings()
-trio.run(run, "link del eth0", clock=MockClock(autojump_threshold=0))
-trio.run(run, "link add eth0 type veth peer name eth1", clock=MockClock(autojump_threshold=0))
-assert settings() == [1, 2], settings()
+def connect():
+    return socket.create_connection((str(vip), 80)), listener.accept()[0]
+
+def is_open(sock):
+    return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == bytes([1])
+
+async def own_for_a_moment():
+    accepted = AcceptedVips([vip])
+    accepted.accept(vip, "eth0")
+    await accepted.remove_all()
+
+async def start(accepted):
+    await accepted.close_leftovers()
+
+def run(*call):
+    trio.run(*call, clock=MockClock(autojump_threshold=0))
+"""
+OF_ANOTHER_PROGRAM = """
+for interface in ("lo", "eth0"):
+    ip(f"address add {vip} dev {interface}" + " nodad" * (vip.version == 6))
+    before, ends = ip("address").partition("eth0")[0], connect()
+    run(start, AcceptedVips([vip]))
+    run(own_for_a_moment)
+    assert all(map(is_open, ends)) and ip("address").partition("eth0")[0] == before, interface
+    ip(f"address del {vip}/{vip.max_prefixlen} dev {interface}")
+"""
+OF_A_CRASHED_SPEAKER = """
+kernel.add_to_loopback(vip)
+ends, accepted = connect(), AcceptedVips([vip])
+kernel.add_to_loopback(vip)
+run(start, accepted)
+assert all(map(is_open, ends)), "a speaker still runs, and extends the address"
+kernel.remove_from_loopback(vip)  # it expires
+run(start, AcceptedVips([vip]))
+assert all(map(is_open, ends)), "this process has not seen who had the address"
+run(start, accepted)
+assert not any(map(is_open, ends)) and not kernel.is_on_loopback(vip)
+"""
+TO_ANOTHER_MACHINE = """
+client = socket.socket(socket.AF_INET if vip.version == 4 else socket.AF_INET6)
+client.setblocking(False)
+ip(f"neigh add {vip} lladdr 02:00:00:00:00:01 dev eth0")
+client.connect_ex((str(vip), 80))
+assert kernel.close_connections(vip) == 0
 """
 
 
-def test_the_arp_settings_are_set_again_when_they_are_lost() -> None:
-    """`AcceptedVips.run` checks them once a second, and must survive while the interface is missing."""
+@pytest.mark.parametrize("vip", ["10.77.0.200", "fd77::200"])
+@pytest.mark.parametrize(
+    "script", [OF_ANOTHER_PROGRAM, OF_A_CRASHED_SPEAKER, TO_ANOTHER_MACHINE], ids=["other", "crash", "client"]
+)
+def test_a_speaker_ends_only_its_own_addresses_and_their_connections(script: str, vip: str) -> None:
     with lan(["server"]) as (server,):
-        subprocess.run(server.command(sys.executable, "-c", LOST_SETTINGS), check=True, timeout=PATIENCE)
+        server.run(sys.executable, "-c", BESIDE_OTHERS + script, vip)
 
 
 @pytest.mark.parametrize(("vip", "kind"), [("10.77.0.255", "broadcast"), ("10.77.0.0", "network")])
@@ -136,22 +208,3 @@ def test_an_address_that_no_host_can_have_is_refused(vip: str, kind: str) -> Non
         ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
     assert ended.returncode == 2
     assert f"crier-speaker: --vip: {vip} is the {kind} address" in ended.stderr
-
-
-OUTSIDE = """
-from ipaddress import ip_address
-from crier.ops import logs
-from speaker.standalone.main import _check_subnets
-from speaker.standalone.settings import VipSettings
-
-logs.configure("info")
-_check_subnets([VipSettings(ip_address(vip), None) for vip in ("10.77.0.9", "fd77::9", "10.78.0.9")], "eth0")
-"""
-
-
-def test_a_vip_outside_the_lan_is_reported() -> None:
-    with lan(["server"]) as (server,):
-        lines = server.run(sys.executable, "-c", OUTSIDE).splitlines()  # the warnings of `_check_subnets`
-    assert len(lines) == 1
-    assert "10.78.0.9" in lines[0]
-    assert "eth0 is in 10.77.0.0/24, fd77::/64" in lines[0]

@@ -149,7 +149,7 @@ import speaker.standalone.main
 from speaker.standalone.accepted_vips import AcceptedVips
 
 def take_over(vip):
-    accepted.accept(ip_address(vip), ip_address("10.77.0.9"))
+    accepted.accept(ip_address(vip), "eth0", ip_address("10.77.0.9"))
     tables = subprocess.check_output(["nft", "list", "tables"], text=True)
     print("pyroute2" in sys.modules, len(tables.splitlines()))
 
@@ -157,7 +157,7 @@ async def main():
     take_over("10.77.0.200")
     take_over("fd77::200")  # the old owner has no known address of this version
 
-accepted = AcceptedVips("eth0")
+accepted = AcceptedVips([])
 trio.run(main)
 """
 
