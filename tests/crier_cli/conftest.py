@@ -78,7 +78,7 @@ def create_example_objects(rest: Rest) -> None:
         _create_node(rest, name)
     _create_configuration(rest)
     for name in ("web", "waits"):
-        note = {"example.com/hook": f"Authorization: Bearer {SECRETS[2]}"}
+        note = {"example.com/hook": f"Authorization: Bearer {SECRETS[2]}", "example.com/id": SECRETS[1]}
         spec = {"type": "LoadBalancer", "ports": [{"name": "http", "port": 80}]}
         rest.create(f"{DEFAULT}/services", {"metadata": {"name": name, "annotations": note}, "spec": spec})
     ingress = {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}
