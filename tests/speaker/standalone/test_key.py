@@ -61,13 +61,16 @@ def test_only_an_empty_flag_means_no_key() -> None:
 
 def test_the_error_for_a_missing_key_has_the_command_that_creates_one(tmp_path: Path) -> None:
     file = tmp_path / "new folder" / "key"
-    for _ in ("missing", "empty"):
+    for content in (None, b"\n", COMMENT + b"#\n"):
+        if content is not None:
+            file.write_bytes(content)
         with pytest.raises(SettingsError, match="--key-file") as error:
             read_keyring(file)
         subprocess.run(["/bin/sh", "-ec", str(error.value).split("`")[1]], check=True, timeout=PATIENCE)
         assert read_keyring(file)
         assert file.stat().st_mode & 0o777 == 0o600
-        file.write_text("\n")
+    file.write_text("#password")
+    assert read_keyring(file)
 
 
 def test_random_bytes_have_no_comments() -> None:
