@@ -15,7 +15,7 @@ import msgspec
 import trio
 
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
-from crier.diagnosis.checks.nodes import report_pod_failover_off
+from crier.diagnosis.checks.nodes import report_pod_failover_inactive
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.message import Message
@@ -154,8 +154,8 @@ async def examine(command: Command, options: ReadOptions) -> tuple[ClusterState,
         nursery.start_soon(review)
         cluster = await read_cluster_best_effort(command, options)
     with waiting_for(DIAGNOSIS):
-        # Hints about options for a faster failover that are off.  `crier status` does not show them.
-        advice = (*report_pod_failover_off(cluster), *describe_bgp_failover(cluster))
+        # Hints about options for a faster failover.  `crier status` does not show them.
+        advice = (*report_pod_failover_inactive(cluster), *describe_bgp_failover(cluster))
         checks = tuple(map(Check.from_finding, (*permissions, *diagnose(cluster), *advice)))
     return cluster, Report(checks, count_states(checks))
 

@@ -17,7 +17,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import textwrap
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -73,7 +72,6 @@ def main(argv: list[str]) -> int:
             load(archive, [engine, "load"])
             run(engine, "push", made.reference)
         write_manifests(made)
-    print(textwrap.indent(release.PERMISSION, "image: "), end="")
     print(f"image: the nodes can run {made.reference}. Next: kubectl apply -f {options.directory}/crier.yaml")
     return 0
 

@@ -18,7 +18,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import textwrap
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -34,13 +33,6 @@ LOCAL_IMAGE: Final = "localhost/crier"
 """Name of an image that is loaded.  A node that lacks the image asks no public registry for it."""
 CHARTS: Final = {"crier": "chart", "metallb": "metallb"}
 """The name of each chart, and its folder in manifests/."""
-PERMISSION: Final = """\
-crier.yaml includes pod-failover, which takes a dead node's pods out of their Services. For that, the
-controller may list all pods and patch their status. An admission policy limits this to the condition Ready.
-To do without the permission, or to replace MetalLB, apply crier-base.yaml.
-Kubernetes before 1.30 rejects both files, and needs crier-before-1.30.yaml.
-"""
-"""The notice about crier.yaml.  Users who upgrade with the same commands as before see it, too."""
 PLUGIN: Final = """#!/bin/sh
 # crier {version}: the command, with its own Python.  The first start unpacks it.
 set -eu
@@ -248,8 +240,7 @@ def manifests(release: Release) -> None:
 def write_installations(release: Release) -> None:
     """Write the files for `kubectl apply -f`: the recommended installation, and the two smaller ones."""
     directory = release.source / "manifests"
-    recommended = run("kubectl", "kustomize", str(directory / "recommended"))
-    release.write("crier.yaml", textwrap.indent(PERMISSION, "# ") + recommended)
+    release.write("crier.yaml", run("kubectl", "kustomize", str(directory / "recommended")))
     for name in ("base", "before-1.30"):
         release.write(f"crier-{name}.yaml", run("kubectl", "kustomize", str(directory / name)))
 

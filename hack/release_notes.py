@@ -18,7 +18,6 @@ With kubectl, on Kubernetes 1.30 or newer:
 Or with Helm. Give the pool free addresses in the nodes' subnet:
 
     helm install metallb {chart} --namespace metallb-system --create-namespace \\
-      --set podFailover.enabled=true \\
       --set-json 'ipAddressPools={{"lan": {{"addresses": ["192.0.2.200-192.0.2.250"]}}}}' \\
       --set-json 'l2Advertisements={{"lan": {{}}}}'
     kubectl label namespace metallb-system pod-security.kubernetes.io/enforce=privileged

@@ -196,8 +196,6 @@ def _read(tool: str, document: Object) -> Iterator[Statement]:
     is_first = tool == "status"
     for entry in document[key]:
         state = str(entry.get("severity") or entry["state"])
-        if entry.get("name") == "pod-failover" and entry["grade"] == "follows":
-            state = "info"  # the hint that the lab runs without it
         about = entry.get("about") if entry.get("about") != entry.get("check") else ""  # as people see it
         text = ": ".join(filter(None, (about, entry["text"])))
         remedy = str(entry.get("remedy") or entry.get("advice") or "")

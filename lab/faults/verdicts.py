@@ -16,8 +16,8 @@ from crier.inspect.local_probe import REACH_APPLICATION
 from lab.nemesis.topology import Topology
 from lab.rest import Object
 
-EXPECTED_IN_LAB: Final = frozenset({"clock", "lateness", "loss", "pauses", "pod-failover", "realtime"})
-"""The checks whose warnings are true in the lab: it shares a busy machine, and runs without pod failover."""
+EXPECTED_IN_LAB: Final = frozenset({"clock", "lateness", "loss", "pauses", "realtime"})
+"""The checks whose warnings are true in the lab, because it shares a busy machine."""
 
 
 class Served(NamedTuple):

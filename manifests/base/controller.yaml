@@ -27,6 +27,9 @@ spec:
       serviceAccountName: controller
       nodeSelector:
         kubernetes.io/os: linux
+      # By default, a pod stays for five more minutes on a node that Kubernetes has found dead.
+      tolerations:
+        - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
       terminationGracePeriodSeconds: 5
       securityContext:
         runAsNonRoot: true

@@ -1,4 +1,4 @@
-# The installation for a cluster without MetalLB: the base and the component pod-failover, for any number of nodes.
+# The installation for a cluster without MetalLB: the base and the component ha, for any number of nodes.
 # `make image` writes it into dist/crier.yaml.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
@@ -6,7 +6,7 @@ namespace: metallb-system
 resources:
   - ../base
 components:
-  - ../components/pod-failover
+  - ../components/ha
 patches:
   # Each controller needs a node of its own only while there is one. A node with a taint does not count, or the second
   # controller of a small cluster would wait for it forever. Nodes of the control plane do count, so that the
@@ -19,10 +19,11 @@ patches:
         path: /spec/template/spec/topologySpreadConstraints/0/nodeTaintsPolicy
         value: Honor
       - op: add
-        path: /spec/template/spec/tolerations
-        value:
-          - {key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule}
-          - {key: node-role.kubernetes.io/master, operator: Exists, effect: NoSchedule}
+        path: /spec/template/spec/tolerations/-
+        value: {key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule}
+      - op: add
+        path: /spec/template/spec/tolerations/-
+        value: {key: node-role.kubernetes.io/master, operator: Exists, effect: NoSchedule}
   # With this budget, `kubectl drain` of a cluster's only node would never end.
   - patch: |-
       $patch: delete

@@ -1,4 +1,4 @@
-"""Tests what `crier doctor` says if `--pod-failover` is off or inactive.
+"""Tests what `crier doctor` says if `--pod-failover` is inactive.
 
 Pod failover makes the pods of a dead node unready, and needs three speakers.  `cluster()` is a healthy
 cluster of three nodes, and `overview` is what `crier status` shows.  `said` has the state and the start of
@@ -21,27 +21,26 @@ from crier_cli import doctor
 from tests.crier_cli.builders import cluster
 
 
-def with_controllers(speakers: int = 3, **fields: Any) -> ClusterState:
+def with_controllers(**fields: Any) -> ClusterState:
     """Return a cluster with two controllers whose documents have these fields."""
     state = cluster()
     document = ControllerDocument(leading=True, synced=True, **fields)
     controllers = tuple(replace(controller, document=document) for controller in state.controllers * 2)
-    return replace(state, controllers=controllers, speakers=state.speakers[:speakers])
+    return replace(state, controllers=controllers)
 
 
 @pytest.mark.parametrize(
     ("state", "said"),
     [
-        (with_controllers(pod_failover_enabled=False), [("warn", "is off")]),
+        (with_controllers(pod_failover_enabled=False), []),
         (
             with_controllers(pod_failover_enabled=True, pod_failover_inactive="old"),
             [("ok", "is inactive: old")],
         ),
         (with_controllers(pod_failover_enabled=True), []),
-        (with_controllers(2, pod_failover_enabled=False), []),
         (with_controllers(), []),  # its documents lack these fields
     ],
-    ids=["off", "inactive", "on", "off, but of no use", "earlier version"],
+    ids=["off", "inactive", "on", "earlier version"],
 )
 async def test_only_doctor_says_it_and_only_once(
     state: ClusterState, said: list[tuple[str, str]], monkeypatch: pytest.MonkeyPatch

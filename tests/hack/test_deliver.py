@@ -79,17 +79,6 @@ def test_all_files_name_the_image_that_the_nodes_got(
 
 
 @pytest.mark.usefixtures("calls")
-def test_whoever_builds_or_reads_the_manifests_learns_that_the_controller_may_patch_pods(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    make(KIND)
-    comment = (tmp_path / "dist/crier.yaml").read_text().partition("apiVersion")[0]
-    for text in (capsys.readouterr().out, comment):
-        assert "may list all pods and patch their status" in text
-        assert "apply crier-base.yaml" in text  # the manifest without that permission
-
-
-@pytest.mark.usefixtures("calls")
 @pytest.mark.parametrize(
     ("line", "said"),
     [

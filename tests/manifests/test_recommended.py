@@ -1,8 +1,7 @@
-"""Tests the files that `make image` writes for `kubectl apply -f`, and the chart's hint.
+"""Tests the files that `make image` writes for `kubectl apply -f`, and how pod failover is added to them.
 
-crier.yaml is crier-base.yaml with pod failover, for which the controller needs the permission to patch the
-status of pods.  An admission policy limits that permission, and needs Kubernetes 1.30.  The chart's notes
-suggest pod failover if it is off.
+crier.yaml is crier-base.yaml with a second controller.  For pod failover, the controller needs the permission
+to patch the status of pods.  An admission policy limits that permission, and needs Kubernetes 1.30.
 """
 
 from __future__ import annotations
@@ -41,15 +40,25 @@ def applied_by(text: str, dist: Path) -> tuple[Document, ...]:
     return read(dist / f"{name}.yaml")
 
 
-def test_the_readme_installs_pod_failover(dist: Path) -> None:
+def test_the_readme_installs_two_controllers_without_pod_failover(dist: Path) -> None:
     documents = applied_by(find_block("README.md", "kubectl apply"), dist)
-    for kind, name in (("Deployment", "controller"), ("DaemonSet", "speaker")):
-        assert (
-            "--pod-failover"
-            in find(documents, kind, name)["spec"]["template"]["spec"]["containers"][0]["args"]
-        )
+    assert find(documents, "Deployment", "controller")["spec"]["replicas"] == 2
+    assert "pod-failover" not in str(documents)
     # With the budget, `kubectl drain` of a cluster's only node would never end.
-    assert names(documents) == names(kustomize("pod-failover")) - {("PodDisruptionBudget", "controller")}
+    assert names(documents) == names(kustomize("ha")) - {("PodDisruptionBudget", "controller")}
+
+
+def test_each_installation_takes_its_controller_off_a_dead_node(dist: Path, tmp_path: Path) -> None:
+    own = {"key": "edge", "operator": "Exists"}
+    charts = (
+        helm.template(values, tmp_path).stdout for values in ({}, {"controller": {"tolerations": [own]}})
+    )
+    for documents in (*map(read, dist.glob("*.yaml")), *map(parse_documents, charts)):
+        (controller,) = (each for each in documents if each["kind"] == "Deployment")
+        tolerations = controller["spec"]["template"]["spec"]["tolerations"]
+        (unreachable,) = (each for each in tolerations if each["key"] == "node.kubernetes.io/unreachable")
+        assert (unreachable["effect"], unreachable["tolerationSeconds"]) == ("NoExecute", 5)
+    assert tolerations[0] == own  # the first match counts, so users can choose another time
 
 
 def test_the_file_for_old_versions_of_kubernetes_lacks_only_the_admission_policies(dist: Path) -> None:
@@ -79,7 +88,7 @@ def test_the_spread_of_the_controllers_allows_for_tainted_nodes(dist: Path) -> N
     assert "node-role.kubernetes.io/control-plane" in {each["key"] for each in pod["tolerations"]}
 
 
-def test_an_upgrade_adds_the_permission_and_the_documented_step_removes_it(
+def test_the_documented_steps_add_the_permission_and_remove_it(
     kube_programs: KubePrograms, tmp_path: Path
 ) -> None:
     shell = Shell(tmp_path)  # writes dist/ there, as `make image` does, and runs scripts beside it
@@ -96,26 +105,22 @@ def test_an_upgrade_adds_the_permission_and_the_documented_step_removes_it(
             deployment = kube.rest.get("/apis/apps/v1/namespaces/metallb-system/deployments/controller") or {}
             return dict(deployment["spec"])
 
-        shell("kubectl apply -f dist/crier-base.yaml", kube.kubeconfig)
+        shell("kubectl apply -f dist/crier.yaml", kube.kubeconfig)
         before = controller()
         assert not may_patch_pods()
-        shell("kubectl apply -f dist/crier.yaml", kube.kubeconfig)
+        shell(find_block("docs/guides/pod-failover.md", "kubectl apply -k"), kube.kubeconfig)
         wait_until(may_patch_pods)
-        # Run the document's code block that mentions this file, which turns pod failover off.
-        shell(find_block("docs/guides/pod-failover.md", "dist/crier-base.yaml"), kube.kubeconfig)
+        assert "--pod-failover" in controller()["template"]["spec"]["containers"][0]["args"]
+        shell(find_block("docs/guides/pod-failover.md", "kubectl delete"), kube.kubeconfig)
         wait_until(lambda: not may_patch_pods())
         assert controller() == before
 
 
 @pytest.mark.usefixtures("accounts")  # installs the base manifests, hence --take-ownership
-@pytest.mark.parametrize(("enabled", "hints"), [("false", 1), ("true", 0)])
-def test_the_charts_notes_say_what_is_missing(
-    enabled: str, hints: int, kube: Kube, dist: Path, tmp_path: Path
-) -> None:
+def test_the_charts_defaults_cause_no_hint_and_no_warning(kube: Kube, dist: Path, tmp_path: Path) -> None:
     command = ["install", "notes", str(dist / "manifests/chart"), "--dry-run", "--take-ownership"]
-    output = helm.run(kube.kubeconfig, tmp_path, *command, f"--set=podFailover.enabled={enabled}")
-    notes = output.partition("\nNOTES:\n")[2]
-    assert notes.count("podFailover.enabled=true") == hints
+    notes = helm.run(kube.kubeconfig, tmp_path, *command).partition("\nNOTES:\n")[2]
+    assert "Hint" not in notes
     assert "WARNING" not in notes  # about resource limits
 
 

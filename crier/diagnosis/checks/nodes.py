@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.endpoints import report_node_pressures
@@ -21,9 +20,6 @@ from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.inspect.cluster import ClusterState
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command
 from crier.ops.text import short_list
-
-MIN_POD_FAILOVER_SPEAKERS: Final = 3
-"""Smallest number of speakers with which `--pod-failover` can act."""
 
 
 @check("pressure", ok="every node has free disk space and memory", needs=["nodes"])
@@ -120,22 +116,12 @@ def advise_checking_kubelet(node: str) -> Remedy:
     return Remedy("see whether its kubelet still reports", command)
 
 
-def report_pod_failover_off(cluster: ClusterState) -> Iterator[Finding]:
-    """Say that `--pod-failover` is off or inactive.
+def report_pod_failover_inactive(cluster: ClusterState) -> Iterator[Finding]:
+    """Say that the cluster is too small or too old for `--pod-failover`.
 
-    This function has no `@check`, because `crier status` runs all checks, and should not remind users each
-    time of an option that they have left off.  Only `crier doctor` calls it.
+    This function has no `@check`, because `crier status` runs all checks, and should not repeat this each
+    time.  Only `crier doctor` calls it.
     """
-    documents = [each.document for each in cluster.controllers if each.document]
-    # A controller that is too old for the option reports None, which is neither on nor off.
-    is_off = {document.pod_failover_enabled for document in documents} == {False}
-    # The reason is that the cluster is too small or too old.  `max` picks one that is not empty.
-    if why := max((document.pod_failover_inactive for document in documents), default=""):
+    reasons = (each.document.pod_failover_inactive for each in cluster.controllers if each.document)
+    if why := max(reasons, default=""):  # `max` picks one that is not empty
         yield Finding("note", f"is inactive: {why}", grade="seen", check="pod-failover")
-    elif is_off and len(cluster.speakers) >= MIN_POD_FAILOVER_SPEAKERS:
-        text = "is off, so new connections would go to a dead node's pods for almost a minute"
-        remedy = Remedy(
-            "on Kubernetes 1.30 or newer, add the component pod-failover or set the chart's "
-            "podFailover.enabled; docs/guides/pod-failover.md names the permission that it needs"
-        )
-        yield Finding("hint", text, remedy, grade="follows", check="pod-failover")

@@ -29,10 +29,12 @@ spec:
       serviceAccountName: {{ include "crier.account" $scope }}
       terminationGracePeriodSeconds: 5
       {{- include "crier.placement" $scope | nindent 6 }}
-      {{- with $values.tolerations }}
       tolerations:
+        {{- with $values.tolerations }}
         {{- toYaml . | nindent 8 }}
-      {{- end }}
+        {{- end }}
+        # By default, a pod stays for five more minutes on a node that Kubernetes has found dead. The first match counts.
+        - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
       {{- if gt $replicas 1 }}
       # Otherwise all controllers could run on one node after the failure of another, and fail with it.
       topologySpreadConstraints:
