@@ -445,9 +445,14 @@ class DataPlane:
             self.ownership.announce_all(Series.ONCE)
             self._wakeup.set()
 
-    async def leave(self, *, is_reboot: bool = False) -> None:
+    async def report_own_reboot(self) -> None:
+        for pause in (0.0, 0.02, 0.02):  # a datagram can be lost
+            await trio.sleep(pause)
+            self._perform(self.core.report_own_reboot())
+
+    async def leave(self) -> None:
         """Let other speakers respond for all VIPs, and wait until they confirm it, or for a timeout."""
-        self._perform(self.core.stop(trio.current_time(), is_reboot=is_reboot))
+        self._perform(self.core.stop(trio.current_time()))
         # `leaves_gossip` is False if the node keeps its VIPs and only the speaker stops.  Otherwise, first
         # hand over the VIPs with a chosen successor: after the leave, any peer could take them.
         while self.core.leaves_gossip and self.ownership.awaits_preferred_successor:

@@ -205,9 +205,11 @@ class DataPlaneCore:
             yield from self._update_pinged_addresses()  # after the takeover, which must not wait
 
     def _check_for_reboots(self, now: float) -> Effects:
-        for name in self.reboots.list_rebooting():
-            yield ReportEvent("member_reboots", name, "its kubelet or kube-proxy has stopped, too")
-            yield from self._emit(self.peer_protocol.fail_away_node(name), now)
+        for name, reboots in self.reboots.list_changes(self.peers.view):
+            self.peers.set_rebooting(name, reboots=reboots)
+            if reboots:
+                yield ReportEvent("member_reboots", name, "its kubelet has stopped, too")
+                yield self.peer_protocol.report_reboot(name)
         yield from self.reboots.tick(now)
 
     def _run_self_checks(self, now: float) -> Effects:
@@ -227,23 +229,22 @@ class DataPlaneCore:
         yield from dict.fromkeys(controls)  # each only once
         self.self_checks.schedule_round(now)
 
-    @property
-    def keeps_vips_after_stop(self) -> bool:
-        """True if peers would stand in for this speaker, unless its node reboots."""
-        is_leaving = self._settings.node_name in self.peers.leaving
-        return self.peers.away_nodes.are_stand_ins_possible and not is_leaving
-
-    def stop(self, now: float, *, is_reboot: bool = False) -> Effects:
+    def stop(self, now: float) -> Effects:
         """Hand all VIPs over to peers.  The process may exit when `ownership.is_responding` is False.
 
-        If the node reboots or is *leaving* (cordoned, shut down or not ready), other nodes take the VIPs.
+        If the node is *leaving* (cordoned, shut down or not ready), other nodes take the VIPs.
         Otherwise the node keeps its traffic: peers stand in, and respond with this node's MAC address.  Then
         this speaker stays in gossip and publishes `stopping`, so that its peers treat it as after a crash.
         """
-        node_stays = self.keeps_vips_after_stop and not is_reboot
+        is_leaving = self._settings.node_name in self.peers.leaving
+        node_stays = self.peers.away_nodes.are_stand_ins_possible and not is_leaving
         self.own.stopping, self.leaves_gossip = node_stays, not node_stays
         yield from self._publish_metadata(now)
         yield from self._emit(self.ownership.leave(now, node_stays=node_stays), now)
+
+    def report_own_reboot(self) -> Effects:
+        """Tell the peers after `stop` that this node shows the sign of a reboot."""
+        yield self.peer_protocol.report_reboot(self._settings.node_name)
 
     # ------------------------------------------------------------------------ from the control plane
 
@@ -532,7 +533,7 @@ class DataPlaneCore:
             yield SetMemberMacs(view.macs.values())  # to tell speakers' frames from those of other hosts
         yield from self._update_pinged_addresses()
         self._reminders.handle_view(before, view, now)
-        self.reboots.handle_view(before.away, view, now)
+        self.reboots.handle_view(before, view, now)
         yield from self.peer_protocol.tell_flapping_nodes(before, now)
         yield from self.peer_protocol.tell_own_flapping(before, now)
         for name in sorted(view.away - before.away):  # a switch may drop the replies of the stand-in

@@ -31,7 +31,7 @@ from speaker.dataplane.settings import DataPlaneSettings
 from speaker.dataplane.supervisor import Supervisor
 from speaker.excluded_interfaces import read_patterns_in_child
 from speaker.ipc.messages import LazyControlPlaneMessage, PingMember
-from speaker.node_shutdown import PEER_DELAY, RebootCheck
+from speaker.node_shutdown import RebootCheck
 from speaker.settings import PROGRAM, Settings
 
 log = logs.get(__name__)
@@ -138,18 +138,12 @@ async def _leave(dataplane: DataPlane, controlplane: Supervisor, reboot_check: R
     """Hand the VIPs over, withdraw the routes, and then end the BFD sessions."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(controlplane.stop)
-        would_keep_vips, has_kube_proxy = (
-            dataplane.core.keeps_vips_after_stop,
-            dataplane.core.own.kube_proxy.works,
-        )
-        if is_reboot := would_keep_vips and await reboot_check.is_reboot(has_kube_proxy=has_kube_proxy):
+        has_kube_proxy = dataplane.core.own.kube_proxy.works
+        await dataplane.leave()
+        # A port that has closed before the peers' first check looks to them as if it had never been open.
+        if dataplane.core.own.stopping and await reboot_check.is_reboot(has_kube_proxy=has_kube_proxy):
             log.info("node_shuts_down", why="the kubelet or kube-proxy has stopped, too")
-        await dataplane.leave(is_reboot=is_reboot)
-        # A port that has closed since the first check looks to the peers as if it had never been open.
-        gossip = dataplane.gossip if dataplane.core.own.stopping else None
-        if gossip and await reboot_check.is_reboot(has_kube_proxy=has_kube_proxy, delay=PEER_DELAY):
-            log.info("node_shuts_down", why="the kubelet or kube-proxy has stopped during the handover")
-            await gossip.leave()
+            await dataplane.report_own_reboot()
     dataplane.bfd.leave()
     dataplane.reports.events.forward(_LAST_EVENTS)
 

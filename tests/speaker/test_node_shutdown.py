@@ -18,7 +18,8 @@ from speaker import node_shutdown
         (True, "silent", True, "unhealthy", False),
         (True, "absent", False, "absent", True),
         (True, "absent", True, "works", True),
-        (True, "works", True, "absent", True),
+        (True, "works", True, "absent", False),  # an update of kube-proxy
+        (False, "absent", True, "absent", True),
     ],
 )
 async def test_a_reboot_ends_a_program_that_has_run(

@@ -5,7 +5,6 @@ peer stands in for its speaker with proxy ARP.  All speakers send it pings (`awa
 counts as failed if
 
 - its kernel is silent for 0.1 s, or for longer than a hiccup if the takeover must wait (`takeover_wait`),
-- it reboots (`reboots`),
 - `--stand-in-time` is over.  Each speaker counts from when it learned that the node is away,
 - it leaves the cluster: it is cordoned, not ready, shutting down or deleted, or the DaemonSet creates no new
   pod for it, for example because of a taint (`controlplane/cluster/missing_speakers.py`),
@@ -15,6 +14,8 @@ counts as failed if
 - or the stand-in's ARP replies do not arrive.  Some switches drop an ARP reply whose sender address differs
   from the frame's source.  Speakers regularly send ARP requests for each VIP (`self_check`), and two requests
   in a row without a reply show the fault.
+
+While it shows the sign of a reboot (`reboots`), it keeps only the VIPs that no other node can serve.
 
 A host on the LAN can forge the replies of a dead node.  That delays the failover until the node counts as
 hung, Kubernetes reports it as not ready, or `--stand-in-time` is over.

@@ -80,6 +80,8 @@ class PeerView(Availability):
     """The nodes in the first seconds of a silence.  If the takeover waits, they still count as working."""
     down: AbstractSet[str] = frozenset()
     """The nodes whose kernel has been silent for longer."""
+    rebooting: AbstractSet[str] = frozenset()
+    """The away nodes that show the sign of a reboot.  They are in `hung`, too."""
     own_link_hiccups: AbstractSet[int] = frozenset()
     """The network IDs in which this node has just lost its interface, which its peers do not know yet."""
 
@@ -165,8 +167,12 @@ class Peers:
             self.is_outdated |= self.away_nodes.handle_away_report(name, target, now)
 
     def mark_failed(self, name: str) -> None:
-        """Let an away node lose its VIPs, because it reboots, or ARP requests for them get no reply."""
+        """Let an away node lose its VIPs, because ARP requests for them get no reply."""
         self.away_nodes.mark_failed(name)
+        self.is_outdated = True
+
+    def set_rebooting(self, name: str, *, reboots: bool) -> None:
+        self.away_nodes.set_rebooting(name, reboots=reboots)
         self.is_outdated = True
 
     def tick(self, now: float) -> list[PingNode]:
@@ -377,4 +383,5 @@ class Peers:
             doubts=self.view.doubts,
             hung=self.away_nodes.hung,
             crashed=self.away_nodes.crashed,
+            rebooting=self.away_nodes.rebooting,
         )

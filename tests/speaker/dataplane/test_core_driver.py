@@ -25,6 +25,7 @@ from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Excluded, Subnet
 from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.subnets import Subnets
+from speaker.dataplane.ownership.messages import AwayNodeUnreachable, decode
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata
 from speaker.dataplane.peers.pinger import FIRST_PINGS, PingReply, Target
@@ -127,16 +128,18 @@ async def test_the_speaker_of_a_cordoned_node_leaves_gossip_when_it_stops(plane)
 
 
 @pytest.mark.parametrize("ends", [True, False])
-async def test_a_speaker_leaves_gossip_if_kube_proxy_ends_before_the_peers_have_seen_it(
+async def test_a_speaker_reports_its_own_sign_of_a_reboot_and_stays_in_gossip(
     plane, monkeypatch, ends
 ) -> None:
     async def get(*_):
         return kube_proxy.Reply("absent" if ends and plane.gossip.sent.stopping else "works")
 
     monkeypatch.setattr(kube_proxy, "http_get", get)
+    sent = []
+    plane.gossip.send = lambda _, payload: sent.append(decode(payload))
     await plane.handle(KubeProxyState(works=True))
     await main._leave(plane, SimpleNamespace(stop=trio.lowlevel.checkpoint), RebootCheck())
-    assert plane.gossip.has_left == ends
+    assert (AwayNodeUnreachable("a", reboots=True) in sent, plane.gossip.has_left) == (ends, False)
 
 
 async def test_a_stand_in_checks_half_open_and_takes_the_vip_when_the_ports_close(plane, monkeypatch) -> None:

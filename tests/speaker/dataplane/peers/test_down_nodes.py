@@ -120,7 +120,7 @@ def test_a_node_without_an_address_on_a_lan_loses_its_vips_at_once():
     assert "b" not in a.working
 
 
-def test_a_reboot_counts_even_before_the_first_pings_are_over():
+def test_a_reported_failure_counts_even_before_the_first_pings_are_over():
     a = Observer()
     a.gossip("b", **STOPPING)
     a.nodes.mark_failed("b")
@@ -128,11 +128,12 @@ def test_a_reboot_counts_even_before_the_first_pings_are_over():
     assert "b" not in a.working
 
 
-def test_late_news_of_a_reboot_do_not_harm_a_node_whose_speaker_runs_again():
+def test_late_news_do_not_harm_a_node_whose_speaker_runs_again():
     a = Observer()
     a.nodes.mark_failed("b")
+    a.nodes.set_rebooting("b", reboots=True)
     a.make_away("b")
-    assert a.away == {"b"}
+    assert (a.away, a.nodes.hung) == ({"b"}, set())
 
 
 @pytest.mark.parametrize(("state", "rounds"), [(CRASHED, 2), (STOPPING, 0)], ids=["crashed", "stopped"])

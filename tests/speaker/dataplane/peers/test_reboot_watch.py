@@ -5,7 +5,8 @@ from math import inf
 
 import pytest
 
-from speaker.dataplane.peers.reboots import CHECK_INTERVAL, REFUSALS_OF_ALL, RebootWatch
+from speaker.dataplane.peers.reboots import CHECK_INTERVAL, REFUSALS, RebootWatch
+from speaker.dataplane.peers.view import PeerView
 from tests.speaker.dataplane.peers.viewer import Viewer
 
 VIEW = Viewer().make_away("b")
@@ -13,7 +14,7 @@ VIEW = Viewer().make_away("b")
 
 def watch_b(view=VIEW):
     watch = RebootWatch("a")
-    watch.handle_view(frozenset(), view, 0.0)
+    watch.handle_view(PeerView(), view, 0.0)
     return watch
 
 
@@ -23,19 +24,21 @@ def run_checks(watch, error, rounds):
             watch.handle_result(check, error)
 
 
-@pytest.mark.parametrize(("error", "rebooting"), [(ConnectionRefusedError(), ["b"]), (TimeoutError(), [])])
+@pytest.mark.parametrize(
+    ("error", "rebooting"), [(ConnectionRefusedError(), [("b", True)]), (TimeoutError(), [])]
+)
 def test_only_refusals_of_ports_that_were_open_show_a_reboot(error, rebooting):
     watch = watch_b()
     run_checks(watch, None, 1)
     watch.watch("b", VIEW, CHECK_INTERVAL)  # this speaker also becomes the stand-in
-    run_checks(watch, error, REFUSALS_OF_ALL)
-    assert watch.list_rebooting() == rebooting
+    run_checks(watch, error, REFUSALS)
+    assert watch.list_changes(VIEW) == rebooting
 
 
 def test_the_checks_end_with_the_absence():
     watch = watch_b()
     assert watch.next_deadline() == 0.0
-    watch.handle_view(VIEW.away, replace(VIEW, away=frozenset()), 1.0)
+    watch.handle_view(VIEW, replace(VIEW, away=frozenset()), 1.0)
     assert watch.next_deadline() == inf
 
 

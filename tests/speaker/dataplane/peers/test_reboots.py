@@ -1,13 +1,15 @@
-"""An away node loses its VIPs when it reboots, and only then.  In `Cluster`, n0 has the VIP."""
+"""An away node counts as hung while it shows the sign of a reboot.  In `Cluster`, n0 has the VIP."""
 
 from math import inf
 
 import pytest
 
+from memberlist import UserMessage
 from speaker.dataplane.peers import reboots
 from speaker.dataplane.peers.reboots import CHECKERS, FIRST_ROUNDS, PORTS, RebootWatch
 from speaker.dataplane.peers.view import PeerView
 from tests.speaker.dataplane.one_owner import VIP, Cluster
+from tests.speaker.dataplane.ownership.test_hung_nodes import set_only_pod_node
 
 KUBELET, KUBE_PROXY = PORTS
 
@@ -16,9 +18,14 @@ def set_ports(lan, ports, error=ConnectionRefusedError):
     lan.port_errors |= {("n0", port): error() for port in ports}
 
 
+def list_hung(lan):
+    """Return the different sets of nodes that the running speakers take for hung."""
+    return {frozenset(each.peers.view.hung) for each in lan.speakers.values() if each.host.running}
+
+
 def assert_moved(lan):
     assert lan.owners(VIP) == {"n1"}
-    assert not any(each.peers.view.away for each in lan.speakers.values() if each.host.running)
+    assert list_hung(lan) == {frozenset({"n0"})}
     assert not lan.overlaps
 
 
@@ -55,20 +62,62 @@ def test_one_reachable_port_is_enough_for_each_of_five_reboots(error):
         lan.run(10.0)
 
 
-@pytest.mark.parametrize("port", PORTS)
-def test_restarts_of_one_program_move_nothing_but_its_end_does(port):
+@pytest.mark.parametrize("other_port", [None, ConnectionRefusedError, TimeoutError])
+def test_an_update_of_kube_proxy_alone_is_no_reboot(other_port):
+    lan = Cluster()
+    if other_port:
+        set_ports(lan, [KUBELET], other_port)
+    lan.stop("n0")
+    lan.run(1.0)
+    set_ports(lan, [KUBE_PROXY])
+    lan.run(30.0)
+    assert not lan.takeovers
+
+
+def test_a_restart_of_the_kubelet_alone_is_no_reboot():
     lan = Cluster()
     lan.stop("n0")
-    for _ in range(3):
-        lan.run(1.0)
-        set_ports(lan, [port])
-        lan.run(8.0)
-        lan.port_errors.clear()
     lan.run(1.0)
+    set_ports(lan, [KUBELET])
+    lan.run(30.0)
     assert not lan.takeovers
-    set_ports(lan, [port])
-    lan.run(10.5)
-    assert_moved(lan)
+
+
+@pytest.mark.parametrize("checkers", [CHECKERS, 0])
+@pytest.mark.parametrize(("size", "candidates"), [(2, ("n0",)), (3, ("n0",)), (3, None)])
+def test_five_restarts_of_k3s_silence_no_vip_and_each_sign_ends(size, candidates, checkers, monkeypatch):
+    monkeypatch.setattr(reboots, "CHECKERS", checkers)
+    lan = Cluster(size, candidates=candidates)
+    set_only_pod_node(lan, "n0")
+    set_ports(lan, [KUBE_PROXY])
+    lan.stop("n0")
+    for _ in range(5):
+        lan.run(1.0)
+        assert list_hung(lan) == {frozenset()}
+        set_ports(lan, [KUBELET])
+        lan.run(5.0)
+        assert (list_hung(lan), lan.owners(VIP)) == ({frozenset({"n0"})}, {"n0"})
+        del lan.port_errors["n0", KUBELET]
+    assert (lan.owners(VIP), lan.takeovers) == ({"n0"}, [])
+
+
+@pytest.mark.parametrize(("only_pod_node", "owner"), [("n0", "n0"), ("", "n1")])
+@pytest.mark.parametrize("port", PORTS)
+def test_the_sign_that_a_speaker_reports_itself_lasts_until_the_port_opens(port, only_pod_node, owner):
+    lan = Cluster(2)
+    set_only_pod_node(lan, only_pod_node)
+    set_ports(lan, [KUBELET], TimeoutError)
+    set_ports(lan, [port])  # the peer never sees it open
+    (report,) = lan.speakers["n0"].core.report_own_reboot()
+    lan.stop("n0")
+    lan.run(0.3)
+    peer = lan.speakers["n1"]
+    lan._act(peer, peer.core.handle_gossip_event(UserMessage(report.payload), lan.now, 0.0))
+    lan.run(10.0)
+    assert (list_hung(lan), lan.owners(VIP)) == ({frozenset({"n0"})}, {owner})
+    del lan.port_errors["n0", port]
+    lan.run(1.0)
+    assert (list_hung(lan), lan.owners(VIP)) == ({frozenset()}, {owner})
 
 
 def test_a_firewall_that_rejects_is_no_reboot_and_gets_few_syns():
@@ -108,13 +157,13 @@ def test_the_stand_in_checks_and_tells_the_speakers_that_do_not(monkeypatch):
     lan = Cluster(4)
     lan.stop("n0")
     lan.run(1.0)
+    assert {sender for sender, _ in lan.port_checks} == {"n1"}
     set_ports(lan, PORTS)
     lan.run(1.3)
     assert_moved(lan)
-    assert {sender for sender, _ in lan.port_checks} == {"n1"}
 
 
-def test_a_node_without_vips_fails_too_so_that_its_routes_are_outbid():
+def test_a_node_without_vips_counts_as_hung_too_so_that_its_routes_are_outbid():
     lan = Cluster(candidates=("n1", "n2"))
     lan.stop("n0")
     lan.run(1.0)
@@ -130,5 +179,5 @@ def test_few_of_1000_speakers_check_a_node():
     view = PeerView(reachable=names, away=frozenset({"n0"}), members=members)
     watches = [RebootWatch(name) for name in names]
     for watch in watches:
-        watch.handle_view(frozenset(), view, 0.0)
+        watch.handle_view(PeerView(), view, 0.0)
     assert 0 < sum(watch.next_deadline() < inf for watch in watches) <= 3 * CHECKERS

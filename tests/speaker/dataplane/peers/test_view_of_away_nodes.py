@@ -47,7 +47,7 @@ def test_a_test_of_the_gossip_port_shows_why_a_speaker_has_vanished(reply, hung,
     assert (view.hung, view.crashed) == (hung, crashed)
 
 
-def test_a_node_that_reboots_is_not_away_any_more():
+def test_a_node_whose_vips_get_no_replies_is_not_away_any_more():
     a = Viewer()
     a.make_away("b")
     a.peers.mark_failed("b")
