@@ -82,7 +82,7 @@ class NodeLine:
     away: bool = False
     """True if the speaker does not run, for example during an update, but the node keeps its VIPs."""
     hung: bool = False
-    """True if that speaker has vanished unannounced.  The node can still have VIPs that work there."""
+    """True if that speaker has vanished unannounced, or the node seems to reboot.  It can still have VIPs."""
 
     @property
     def is_reached_by_all(self) -> bool:
@@ -108,7 +108,7 @@ class NodeLine:
             up = sum(session.state == ESTABLISHED for session in self.bgp)
             notes.append(f"BGP {up}/{len(self.bgp)} up")
         if self.hung:
-            notes.append("its speaker has crashed or hangs")
+            notes.append("its speaker has crashed, or the node hangs or reboots")
         elif self.away or self.error:
             notes.append(AWAY_NOTE if self.away else self.error)
         return "; ".join(notes)

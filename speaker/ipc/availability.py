@@ -41,7 +41,7 @@ class Serving(Enum):
     UNHEARD = "other nodes do not hear its answers for the address"
     """The node's ARP replies for VIPs do not reach its peers, as with some Wi-Fi chips and filters."""
     NO_KUBE_PROXY = "its kube-proxy does not work, but that of another node does"
-    HUNG = "its speaker has been silent for seconds, although its kernel replies"
+    HUNG = "its speaker is silent, and it seems to hang or reboot"
     """Its pods may stand still, too.  It keeps only the Services that have no pod elsewhere."""
 
     @property
@@ -74,7 +74,7 @@ class Availability:
     missing: AbstractSet[tuple[str, int]] = frozenset()
     """Pairs of a node and a network ID whose L2Advertisements name only interfaces that it never had."""
     hung: AbstractSet[str] = frozenset()
-    """The away nodes whose speaker has vanished seconds ago without a word.  Their pods may hang, too."""
+    """The away nodes whose speaker has vanished seconds ago without a word, or that seem to reboot."""
     flapping: AbstractSet[str] = frozenset()
     """The nodes that this speaker itself has seen fail again and again."""
     crashed: AbstractSet[str] = frozenset()
