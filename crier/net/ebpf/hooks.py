@@ -1,7 +1,7 @@
 """Attaches BPF programs to the ingress or egress of an interface: with tcx (Linux 6.6), or with classic tc.
 
 A program stays attached when its process ends.  All tcx programs run before all classic ones.  The methods
-raise OSError.  Those of classic tc wait for netlink, so call them in a thread.
+raise OSError.  They wait for the kernel's RTNL lock, so call them in a thread.
 """
 
 from __future__ import annotations

@@ -68,8 +68,6 @@ class HookWatch:
         self._hooks: Mapping[int, LanLink] = {}
         self._attached: set[int] = set()
         self._test_at = -math.inf
-        self._healthy_order: object = None
-        """The order of the programs at the last check, if that has found nothing wrong."""
         self._due = Wakeup()
         self._rng = random.SystemRandom()
         self.results = HookResults()
@@ -125,10 +123,6 @@ class HookWatch:
     async def _check(self) -> None:
         """Attach the program or move it to the front.  Test it if anything was wrong, or a test is due."""
         hooks = self._hooks
-        order = self._attachments.read_order(hooks)
-        is_settled = trio.current_time() < self._test_at and not self.results.find_problem()
-        if is_settled and order is not None and order == self._healthy_order:
-            return  # a thread costs several times as much as `read_order`
         positions = await trio.to_thread.run_sync(
             self._put_first, hooks.keys(), self._attached - hooks.keys()
         )
@@ -137,7 +131,6 @@ class HookWatch:
         is_healthy = (
             all(each is Position.FIRST for each in positions.values()) and not self.results.find_problem()
         )
-        self._healthy_order = order if is_healthy else None
         if is_healthy and trio.current_time() < self._test_at:
             return
         self._test_at = next_tick(trio.current_time(), TEST_INTERVAL)

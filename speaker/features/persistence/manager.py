@@ -243,7 +243,7 @@ class ProgramManager:
     ) -> None:
         """Take each step from the first write to the program's end, and start the tasks on the way."""
         lifecycle, writer = self._lifecycle, self._writer
-        attachments = self._prepare_attachments(program)
+        attachments = self._prepare_attachments(program, may_use_tcx=await trio.to_thread.run_sync(has_tcx))
         nursery.start_soon(
             partial(writer.run, program, links_written=self._note_links, done=self._note_writes)
         )
@@ -278,13 +278,13 @@ class ProgramManager:
         while not condition():
             await self._changed.wait()
 
-    def _prepare_attachments(self, program: PersistenceProgram) -> Attachments:
+    def _prepare_attachments(self, program: PersistenceProgram, *, may_use_tcx: bool) -> Attachments:
         """Note the ids of the programs before they are attached, so that no crash leaves an unknown one."""
         ids = frozenset(each.id for copy in program.copies for each in copy)
         is_recorded = self._state_file.update(programs=self._state_file.state.programs | ids)
         # The next speaker must find these programs to remove them.  tcx identifies a program only by its id,
         # which needs the state file.  If that cannot be written, use a classic tc filter, which has a name.
-        use_tcx = is_recorded and self._settings.bpf_hook is BpfHook.AUTO and has_tcx()
+        use_tcx = is_recorded and self._settings.bpf_hook is BpfHook.AUTO and may_use_tcx
         return Attachments(self._installation, program.copies, use_tcx=use_tcx)
 
     async def _adopt_flows(self, tables: FlowTables, max_flows: int | None) -> bool:

@@ -12,7 +12,7 @@ share a node.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from crier.net.ebpf.calls import Program
@@ -49,13 +49,6 @@ class Attachments:
         self.ids = frozenset(program.id for copy in copies for program in copy)
         self.has_foreign_egress: dict[int, bool] = {}
         """For each interface: True if another program may change outgoing frames after Crier's."""
-
-    def read_order(self, interfaces: Iterable[int]) -> object:
-        """Return a value that changes with the tcx programs of these interfaces; None if that is unknown."""
-        if self.uses_tcx:
-            with suppress(OSError):
-                return {at: [Tcx(at, direction).query() for direction in Direction] for at in interfaces}
-        return None
 
     def put_first(self, interface: int) -> Position:
         """Attach the program, or move it to the front.  Raises OSError."""

@@ -24,7 +24,6 @@ import re
 import socket
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -73,6 +72,7 @@ from tests.speaker.features.persistence.bpffs import open_bpffs
 from tests.speaker.features.persistence.nodes import TRACKING, serving_nodes
 from tests.speaker.features.persistence.programs import PORT, SMALL, VIPS
 from tests.tools.extended import extended
+from tests.tools.kernel_locks import record_waits
 from tests.tools.waiting import until
 from tests.tools.wakeups import record_steps
 
@@ -380,18 +380,17 @@ async def test_a_program_that_is_removed_is_attached_again(node, cluster):
 
 
 @on_node_a
-async def test_at_rest_the_tasks_wake_together_and_need_no_thread_each_second(node, cluster):
+async def test_at_rest_the_tasks_wake_together_and_only_threads_wait_for_kernel_locks(node, cluster):
+    on_loop, _ = record_waits(node.monkeypatch)
     await trio.sleep(0.3)
     async with node.speaker() as speaker:
         await speaker.take_over()
         await trio.sleep(lifecycle.START_TIMEOUT + 0.3)
-        threads = AsyncMock(wraps=trio.to_thread.run_sync)
-        node.monkeypatch.setattr(trio.to_thread, "run_sync", threads)
         steps = await record_steps(2 * hook_watch.TEST_INTERVAL)
     # The path tests have their own schedule, and wait for replies.
     times = {time for name, found in steps.items() if not name.endswith("PathTests.run") for time in found}
     assert len(times) == 2 * hook_watch.TEST_INTERVAL
-    assert threads.await_count == 2  # for the tests of the hooks
+    assert not on_loop
 
 
 @on_node_a
