@@ -9,11 +9,11 @@ all interfaces.  `IPV4` and `IPV6` are the lengths of addresses in bytes.
 from __future__ import annotations
 
 import contextlib
+import math
 import socket
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from contextlib import suppress
 from typing import Final
 
 import trio
@@ -27,6 +27,7 @@ from crier.ops.pacing import Wakeup, sleep_as_long_as_worked
 from speaker.dataplane.l2.budget import FrameBudget
 from speaker.dataplane.l2.carrier import IPV4, IPV6, CarrierMonitor
 from speaker.dataplane.l2.gratuitous import Series
+from speaker.dataplane.l2.groups import Memberships
 from speaker.dataplane.l2.link_watch import watch_links
 from speaker.dataplane.l2.links import Excluded, Interfaces, Link, LinkTable, Subnet
 from speaker.dataplane.l2.respond import (
@@ -48,7 +49,7 @@ from speaker.dataplane.l2.responder import (
     OpenLink,
     Transmission,
 )
-from speaker.dataplane.l2.routes import Gateway, read_routes
+from speaker.dataplane.l2.routes import Gateway, KernelRoutes
 from speaker.dataplane.l2.sockets import AddressFilter, Full, PacketSockets
 from speaker.dataplane.l2.stalls import Stalls
 from speaker.dataplane.l2.subnets import Subnets, find_lost
@@ -122,8 +123,8 @@ class Layer2Driver:
         self._table = LinkTable(excluded)
         self._sockets: dict[int, PacketSockets] = {}
         self._filter = AddressFilter()
-        self._lacking_groups: set[int] = set()
-        """The indexes of the open interfaces on which a multicast group could not be joined."""
+        self._routes = KernelRoutes({}, frozenset())
+        self._groups_changed = Wakeup()
         self._failed: set[int] = set()
         """Indexes of the interfaces whose sockets could not be opened."""
         self._unsent: deque[Transmission] = deque()
@@ -282,6 +283,7 @@ class Layer2Driver:
                 await nursery.start(watch_links, self._table, self.update_links)
                 nursery.start_soon(self._repeat_gratuitous)
                 nursery.start_soon(self._reopen_failed)
+                nursery.start_soon(self._follow_groups)
                 task_status.started()
         finally:
             self._nursery = None
@@ -289,14 +291,15 @@ class Layer2Driver:
                 sockets.close()
             self._sockets.clear()
 
-    def update_links(self) -> None:
+    def update_links(self, new_routes: KernelRoutes | None = None) -> None:
         """Apply the newest state of the interfaces, their carriers, addresses and subnets."""
+        self._routes = new_routes or self._routes
         now = trio.current_time()
         addresses = self._table.addresses()
         if addresses != self._node_addresses:
             self._node_addresses = addresses
             self._on_addresses(addresses)  # first: the speaker must not respond for them on a new interface
-        routes, self.gateways = read_routes()
+        routes, self.gateways = self._routes
         links = self._table.list_usable_links(routes)
         self.lan_links = tuple(link for link in links if link.on_lan)
         self._apply(self.layer2.set_links(links, now))
@@ -363,19 +366,26 @@ class Layer2Driver:
             await trio.sleep(seconds)
 
     async def _reopen_failed(self) -> None:
-        """Try again to open the interfaces that could not be opened, and to join their multicast groups."""
+        """Try again to open the interfaces that could not be opened."""
         while True:
-            if not self._failed and not self._lacking_groups:
+            if not self._failed:
                 await self._wake_reopen.wait()
             await trio.sleep(_REOPEN_PAUSE)
             for link in self.layer2.links:
                 if link.index in self._failed:
                     self._open(link)
-                elif link.index in self._lacking_groups:
-                    with suppress(OSError):  # logged at the first attempt
-                        for group in self.layer2.groups(link.index):
-                            self._sockets[link.index].join(group)
-                        self._lacking_groups.remove(link.index)
+
+    async def _follow_groups(self) -> None:
+        """Join and leave the multicast groups in a thread, and try again while that fails."""
+        with contextlib.closing(Memberships()) as memberships:
+            while True:
+                opened = (each for each in self._sockets.values() if each.ndp is not None)
+                wanted = {
+                    each: {*groups} for each in opened if (groups := self.layer2.groups(each.link.index))
+                }
+                is_idle = not wanted and not memberships.groups
+                is_done = is_idle or await trio.to_thread.run_sync(memberships.set, wanted)
+                await self._groups_changed.wait(math.inf if is_done else trio.current_time() + _REOPEN_PAUSE)
 
     async def _listen(
         self, sockets: PacketSockets, sock: socket.socket, respond: Callable[[bytes, ReplyTables], Response]
@@ -452,12 +462,8 @@ class Layer2Driver:
                     self._close(link.index)
                     self._failed.discard(link.index)
                     self._on_link_event("interface_removed", link)
-                case JoinGroup(index, group):
-                    if index in self._sockets:
-                        self._join(self._sockets[index], group)
-                case LeaveGroup(index, group):
-                    if index in self._sockets:
-                        self._sockets[index].leave(group)
+                case JoinGroup() | LeaveGroup():
+                    self._groups_changed.set()
 
     def _open(self, link: Link) -> bool:
         self._close(link.index)
@@ -472,8 +478,6 @@ class Layer2Driver:
             return False
         self._failed.discard(link.index)
         self._sockets[link.index] = sockets
-        for group in self.layer2.groups(link.index):
-            self._join(sockets, group)
         assert self._nursery is not None, "interfaces are known only while `run` runs"
         if sockets.arp is not None:
             self._nursery.start_soon(self._listen, sockets, sockets.arp, respond_arp)
@@ -482,15 +486,7 @@ class Layer2Driver:
         return True
 
     def _close(self, index: int) -> None:
-        self._lacking_groups.discard(index)
+        self._groups_changed.set()  # also for sockets that replace these
         sockets = self._sockets.pop(index, None)
         if sockets is not None:
             sockets.close()
-
-    def _join(self, sockets: PacketSockets, group: bytes) -> None:
-        try:
-            sockets.join(group)
-        except OSError as problem:
-            log.warning("group_not_joined", interface=sockets.link.name, group=group.hex(), error=problem)
-            self._lacking_groups.add(sockets.link.index)
-            self._wake_reopen.set()

@@ -1,6 +1,8 @@
 """Watches the interfaces, addresses and routes of this node with netlink.
 
 So the speaker responds for VIPs on a new interface at once, and gives them up when an interface fails.
+Each part of a dump waits for the kernel's RTNL lock, which a NIC's reset can hold for seconds, so it is
+requested and read in a thread.
 """
 
 from __future__ import annotations
@@ -107,11 +109,11 @@ class LinkFollower:
 
 
 async def watch_links(
-    table: LinkTable, changed: Callable[[], None], *, task_status: trio.TaskStatus[None]
+    table: LinkTable, changed: Callable[[routes.KernelRoutes], None], *, task_status: trio.TaskStatus[None]
 ) -> None:
     """Keep `table` up to date until cancelled.  Calls `task_status.started` when the table is complete.
 
-    `changed` is called after each change of the complete table.  Raises OSError if netlink is not available.
+    `changed` gets the routes after each change of the complete table.  Raises OSError without netlink.
     """
     follower = LinkFollower(table)
     with socket.socket(
@@ -120,16 +122,16 @@ async def watch_links(
         # The filter drops the events about routes of routing daemons, which can be a million.
         bpf.attach(sock, routes.EVENTS)
         sock.bind((0, _GROUPS))
-        sock.send(follower.ask())
+        await trio.to_thread.run_sync(sock.send, follower.ask())
         # The table's version at the last call of `changed`; 0 before the first call.
         reported_version = 0
         while True:
             await trio.lowlevel.wait_readable(sock)
             began = trio.current_time()
-            read_messages(sock, follower)
+            await read_messages(sock, follower)
             # Later dumps only repeat what may have got lost, so do not wait for their end.
             if (reported_version or follower.synced) and table.version != reported_version:
-                changed()
+                changed(await trio.to_thread.run_sync(routes.read_routes))
                 if not reported_version:
                     task_status.started()
                 reported_version = table.version
@@ -154,14 +156,18 @@ def read_links() -> LinkTable:
     return table
 
 
-def read_messages(sock: socket.socket, follower: LinkFollower) -> None:
+async def read_messages(sock: socket.socket, follower: LinkFollower) -> None:
     """Apply the waiting netlink messages.  If some were lost or invalid, request a new dump afterwards."""
     for _ in range(_MAX_READS):
         try:
-            request = follower.handle(sock.recv(MAX_DATAGRAM))
+            if follower.synced:
+                datagram = sock.recv(MAX_DATAGRAM)
+            else:
+                datagram = await trio.to_thread.run_sync(sock.recv, MAX_DATAGRAM)
+            request = follower.handle(datagram)
         except BlockingIOError:
             if follower.has_lost_events:
-                sock.send(follower.ask())
+                await trio.to_thread.run_sync(sock.send, follower.ask())
             return
         except (OSError, BadNetlink) as problem:
             if not (isinstance(problem, OSError) and problem.errno == errno.ENOBUFS):
@@ -169,4 +175,4 @@ def read_messages(sock: socket.socket, follower: LinkFollower) -> None:
             follower.lose_events()
             continue
         if request is not None:
-            sock.send(request)
+            await trio.to_thread.run_sync(sock.send, request)

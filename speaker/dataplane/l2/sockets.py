@@ -13,7 +13,6 @@ from msgspec import Struct
 
 from crier.net import bpf
 from crier.net.ethernet import ETH_P_ARP, ETH_P_IPV6
-from speaker.dataplane.l2.groups import MulticastGroups
 from speaker.dataplane.l2.links import Link
 
 _ETHERTYPE: Final = slice(12, 14)
@@ -51,13 +50,11 @@ class PacketSockets:
         self._addresses = addresses
         self.arp: socket.socket | None = None
         self.ndp: socket.socket | None = None
-        self._groups: MulticastGroups | None = None
         try:
             if link.arp:
                 self.arp = bpf.open_socket(link.name, ETH_P_ARP, self._arp_program)
             if link.ndp:
                 self.ndp = bpf.open_socket(link.name, ETH_P_IPV6, self._ndp_program)
-                self._groups = MulticastGroups(link.index, self.ndp)
         except OSError:
             self.close()
             raise
@@ -90,20 +87,9 @@ class PacketSockets:
                 raise Full from None
             raise
 
-    def join(self, group: bytes) -> None:
-        """Join a multicast group.  Raises OSError if that fails."""
-        if self._groups is not None:
-            self._groups.join(group)
-
-    def leave(self, group: bytes) -> None:
-        if self._groups is not None:
-            self._groups.leave(group)
-
     def close(self) -> None:
         """Close all sockets.  A task that waits for a frame gets trio.ClosedResourceError."""
         for sock in (self.arp, self.ndp):
             if sock is not None:
                 trio.lowlevel.notify_closing(sock)
                 sock.close()
-        if self._groups is not None:
-            self._groups.close()

@@ -135,9 +135,9 @@ async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(au
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     monkeypatch.setattr(plane.l2, "_open", lambda link: False)  # open no sockets
 
-    def read_routes_slowly():
+    def set_links_slowly(*_):
         autojump_clock.jump(0.002)  # IPv6 settles 1 ms after IPv4, and so during this call
-        return {}, frozenset()  # no subnets and no gateways
+        return []
 
     def report(*messages: LinkSeen | LinkGone | AddressSeen) -> None:
         for message in messages:
@@ -148,15 +148,14 @@ async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(au
     # Netlink messages: (interface index, address, flags, prefix length).  `link_seen()` is eth0, index 2.
     in_subnet = AddressSeen(2, ip_address("fd00::1").packed, PERMANENT, 64)
     link_local = AddressSeen(2, ip_address("fe80::1").packed, PERMANENT, 64)
-    monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", lambda: ({}, frozenset()))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(plane.run_timers)  # at each `next_deadline`, updates the links and reads routes
+        nursery.start_soon(plane.run_timers)  # at each `next_deadline`, updates the links
         report(link_seen(), in_subnet, link_local)
         report(LinkGone(2))
         report(link_seen(), in_subnet)
         await trio.sleep(0.001)
         report(link_local)
-        monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", read_routes_slowly)
+        monkeypatch.setattr(plane.l2.layer2, "set_links", set_links_slowly)
         assert not plane.l2.subnets.has_working_interface(vip, None)  # in the VIP's subnet; any name
         await trio.sleep(2 * SETTLE_TIME)
         assert plane.l2.subnets.has_working_interface(vip, None)

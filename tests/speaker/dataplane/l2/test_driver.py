@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -23,6 +24,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from crier.net import rtnetlink as netlink
 from crier.net.ethernet import ETH_P_IPV6
+from crier.net.ndp import solicited_node
 from crier.net.packets import ip_to_bytes
 from crier.net.rtnetlink import AddressSeen
 from lab.host import netns
@@ -45,6 +47,8 @@ from speaker.dataplane.settings import DataPlaneSettings
 from tests.speaker.dataplane.on_lan import arrived
 from tests.speaker.lan import lan
 from tests.speaker.ownership_helpers import VIP, apply_state, desired_state, set_reachable
+from tests.tools.kernel_locks import run_inside
+from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import PATIENCE, wait_until
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
@@ -62,7 +66,6 @@ class FakeSockets:
     def __init__(self, link: Link, _: AddressFilter) -> None:
         self.link = link
         self.arp = self.ndp = None
-        self.groups: set[bytes] = set()
         if "open" in self.errors:
             raise self.errors["open"]
         self.opened.append(link.name)
@@ -71,14 +74,6 @@ class FakeSockets:
         if self.link.name in self.errors:
             raise self.errors[self.link.name]
         self.sent.append((self.link.name, frame))
-
-    def join(self, group: bytes) -> None:
-        if "join" in self.errors:
-            raise self.errors["join"]
-        self.groups.add(group)
-
-    def leave(self, group: bytes) -> None:
-        self.groups.remove(group)
 
     def close(self) -> None:
         pass
@@ -135,17 +130,22 @@ async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_
     assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
 
 
-async def test_a_failed_multicast_join_is_repeated(fake_sockets, autojump_clock):
+@on_virtual_clock
+async def test_a_multicast_join_is_repeated_after_a_failure_and_for_new_sockets(fake_sockets, monkeypatch):
+    monkeypatch.setattr("speaker.dataplane.l2.groups.MulticastGroups", lambda _: groups)
+    groups = Mock(set=Mock(side_effect=[OSError(errno.ENOMEM, "no memory")] * 2 + [None] * 2))
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, _):
-            nursery.start_soon(driver._reopen_failed)
-            fake_sockets.errors["join"] = OSError(errno.ENOMEM, "no memory")
+            driver._sockets[ETH0.index].ndp = Mock()
             driver.start_responding(V6, None, None)
-            await trio.sleep(5)
-            assert not driver._sockets[ETH0.index].groups
-            fake_sockets.errors.clear()
-            await trio.sleep(5)
-            assert driver._sockets[ETH0.index].groups
+            nursery.start_soon(driver._follow_groups)
+            await trio.sleep(60)
+            assert groups.set.call_count == 3
+            driver._open(ETH0)
+            driver._sockets[ETH0.index].ndp = Mock()
+            await trio.sleep(60)
+            assert (groups.close.call_count, groups.set.call_count) == (1, 4)
+    assert groups.set.call_args.args == ({solicited_node(V6)},)
 
 
 async def test_a_lost_subnet_is_forgotten_with_its_last_vip(fake_sockets):
@@ -207,8 +207,6 @@ async def test_an_interface_that_cannot_be_opened_is_tried_again(fake_sockets, a
             del fake_sockets.errors["open"]
             await trio.sleep(2.0)
             assert fake_sockets.opened == ["eth0"]
-            # The new socket has joined the solicited-node multicast group of `V6`.
-            assert driver._sockets[2].groups == driver.layer2.groups(2) != set()  # type: ignore[attr-defined]
 
 
 def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
@@ -236,7 +234,7 @@ def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
 
     sock = Overrun()
     follower = LinkFollower(LinkTable(Excluded([])))
-    read_messages(sock, follower)  # type: ignore[arg-type]
+    trio.run(read_messages, sock, follower)
     assert sock.sent == [netlink.encode_link_dump(1)]  # with sequence number 1
     assert not follower.synced  # until the dump has arrived
 
@@ -246,9 +244,8 @@ JOIN_MANY = """
 import contextlib, resource, socket
 from crier.net import ndp
 from speaker.dataplane.l2.groups import MulticastGroups
-packet = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
 index = socket.if_nametoindex("eth0")
-groups = MulticastGroups(index, packet)
+groups = MulticastGroups(index)
 wanted = [ndp.solicited_node(bytes(13) + number.to_bytes(3, "big")) for number in range(2000, 3000)]
 def joined():
     lines = open("/proc/net/igmp6").read().split()
@@ -291,7 +288,7 @@ def resolve_on(host, address, mac="", *, until=lambda: True):
                     await trio.sleep(0.1)
         return False
 
-    return netns.inside(host.namespace, lambda: trio.run(resolve))
+    return run_inside(host.namespace, resolve)
 
 
 @pytest.mark.netns

@@ -135,7 +135,7 @@ def test_a_bridge_of_containers_is_in_no_subnet(ports: list[tuple[str, str]], on
 
 
 COMMON = """
-import json, socket, subprocess, sys
+import json, socket, subprocess, sys, trio
 from crier.net import rtnetlink as netlink
 from speaker.dataplane.l2.link_watch import _GROUPS, LinkFollower, read_addresses, read_messages
 from speaker.dataplane.l2.links import Excluded, LinkTable
@@ -151,10 +151,10 @@ sock.bind((0, _GROUPS))
 sock.send(follower.ask())
 
 def catch_up():
-    read_messages(sock, follower)
+    trio.run(read_messages, sock, follower)
     while not follower.synced:
-        read_messages(sock, follower)
-    read_messages(sock, follower)
+        trio.run(read_messages, sock, follower)
+    trio.run(read_messages, sock, follower)
 
 catch_up()
 """
@@ -162,7 +162,7 @@ catch_up()
 OVERFLOW = """
 ip("link add pod type veth peer name podp\\n")
 ip("".join(f"link set pod mtu {1300 + n % 100}\\n" for n in range(400)))
-read_messages(sock, follower)  # the socket's buffer had no room for all of them
+trio.run(read_messages, sock, follower)  # the socket's buffer had no room for all of them
 ip("link set eth0 down\\n")
 catch_up()
 assert "eth0" not in [link.name for link in table.list_usable_links()]

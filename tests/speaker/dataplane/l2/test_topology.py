@@ -114,7 +114,6 @@ async def test_the_control_plane_learns_the_ports_of_a_bridge(monkeypatch: pytes
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     opened: list[object] = []
     monkeypatch.setattr(plane.l2, "_open", opened.append)  # `_open` opens an interface's packet sockets
-    monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", lambda: ({}, frozenset()))  # no routes
 
     def report(*messages: LinkSeen | LinkGone) -> dict[str, tuple[int, ...]]:
         for message in messages:
