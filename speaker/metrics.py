@@ -15,11 +15,24 @@ from collections import Counter as Tally
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
+import trio
+
 from crier.net.kernel_tables import check_default_gateways
-from crier.ops.metrics import Counter, Family, Kind, Labels, Registry, Reported, unlabeled_metric
+from crier.ops.http.server import Response
+from crier.ops.metrics import (
+    CONTENT_TYPE,
+    Counter,
+    Family,
+    Kind,
+    Labels,
+    Registry,
+    Reported,
+    unlabeled_metric,
+)
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, GossipStatus, VipStatus
 
+_GATEWAY_TIMEOUT: Final = 1.0
 EVENTS: Final = (
     "took_over", "handed_over", "withdrew", "stands_in", "member_joined", "member_left", "member_died",
     "member_unreachable", "member_reachable", "interface_added", "interface_removed", "conflict",
@@ -89,11 +102,13 @@ class Metrics:
             f"Announcements of our VIPs by other hosts; after {MAX_HOSTS} hosts the mac is `other`.",
             ("ip", "mac"),
         )
+        self._gateways: dict[str, bool] = {}
+        self._one_thread = trio.CapacityLimiter(1)
         has_gateway = Reported(
             "crier_speaker_default_gateway_up",
             "1 if the node has a default route whose gateway has not failed ARP or NDP.",
             "gauge",
-            lambda: [((family,), float(works)) for family, works in check_default_gateways().items()],
+            lambda: [((family,), float(works)) for family, works in self._gateways.items()],
             ("family",),
         )
         self.failovers = FailoverTimes()
@@ -102,6 +117,14 @@ class Metrics:
                    self.api_errors, self.events, self.conflicts)  # fmt: skip
         read = (is_loaded, is_stale, _announced(node, announced), *_read_from(dataplane, kube_proxy))
         self.registry = Registry(*counted, *self.failovers.families, *read, has_gateway, *more)
+
+    async def scrape(self) -> Response:
+        """Return the page `/metrics`.  While the kernel's RTNL lock is held, it has the former gateways."""
+        with trio.move_on_after(_GATEWAY_TIMEOUT):
+            self._gateways = await trio.to_thread.run_sync(
+                check_default_gateways, abandon_on_cancel=True, limiter=self._one_thread
+            )
+        return Response(200, self.registry.render(), CONTENT_TYPE)
 
     def count(self, event: DataPlaneEvent) -> None:
         self.events.add(event.what)

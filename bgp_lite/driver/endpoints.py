@@ -69,8 +69,7 @@ def list_host_addresses() -> list[addresses.Address]:
         return []
 
 
-def is_distant(stream: Connection) -> bool:
+def is_distant(stream: Connection, host_addresses: list[addresses.Address]) -> bool:
     """Return True if the router is not on one of this host's networks.  Only error texts use that."""
     router = ipaddress.ip_address(peer_address(stream).partition("%")[0])
-    host_addresses = list_host_addresses()
     return bool(host_addresses) and not addresses.on_link(router, host_addresses)

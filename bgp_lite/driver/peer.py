@@ -266,8 +266,9 @@ class Driver:
                 self.perform(self.session.failed(self._now(), outcome))
                 return
             self._stream = outcome
-            now, distant = self._now(), is_distant(self._stream)
-            self._local = local_addresses(self._stream)
+            known = await _read_host_addresses()
+            now, distant = self._now(), is_distant(outcome, known)
+            self._local = addresses.next_hops(local_address(outcome), known)
             self.perform(self.session.connected(now, self._local, distant=distant))
         stream = self._stream
         self.peer_address = peer_address(stream)
@@ -348,7 +349,7 @@ class Driver:
             await anyio.sleep_forever()  # the next hops then stay as they are
         with watch:
             while True:
-                host_addresses = list_host_addresses()
+                host_addresses = await _read_host_addresses()
                 interfaces = addresses.interfaces_with(local, host_addresses)
                 # If the kernel lists no addresses at all, assume that the address is still there.
                 if interfaces or not host_addresses:
@@ -402,3 +403,8 @@ class Driver:
 
 def _describe_peer(config: PeerConfig, peer: str) -> str:
     return peer if config.interface is None else f"{peer} at {config.interface}"
+
+
+async def _read_host_addresses() -> list[addresses.Address]:
+    """Return this host's addresses.  The kernel's RTNL lock can delay that for seconds."""
+    return await anyio.to_thread.run_sync(list_host_addresses, abandon_on_cancel=True)

@@ -58,7 +58,8 @@ class RouterFinder:
         """Search for the router until cancelled.  If the interface is missing or down, try again later."""
         while True:
             try:
-                with _open(self._interface) as sock:
+                # To join a group, the kernel waits for its RTNL lock.
+                with await anyio.to_thread.run_sync(_open, self._interface) as sock:
                     self.problem = ""
                     mac = _mac(sock, self._interface)
                     self._core = Discovery(mac, rng=self._rng, now=anyio.current_time())

@@ -47,7 +47,7 @@ async def _find_replying(
     # The socket's filter compares only the last 32 bits of an address, here with one range for all.
     endings = [int.from_bytes(each.packed[-4:]) for each in addresses]
     wanted = ((min(endings), max(endings)),)
-    source = own_address(interface, first).packed
+    source = (await trio.to_thread.run_sync(own_address, interface, first)).packed
     if first.version == 4:
         requests = [arp.unicast_request(own_mac, source, each.packed, receiver) for each in addresses]
         sock = bpf.open_socket(interface, ETH_P_ARP, bpf.arp(index, wanted))

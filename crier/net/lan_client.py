@@ -231,10 +231,12 @@ def _decode_tcp(frame: bytes) -> tuple[tuple[int, int, int], int]:
 class AddressQuery:
     """Resolves one address on one interface, by ARP or NDP."""
 
-    def __init__(self, interface: str, address: IPv4Address | IPv6Address) -> None:
-        """Open the socket.  Raises OSError, for example if the interface has no address of this family."""
+    def __init__(
+        self, interface: str, address: IPv4Address | IPv6Address, own: IPv4Address | IPv6Address | None = None
+    ) -> None:
+        """Open the socket.  Raises OSError.  Without the sender `own`, that waits for the RTNL lock."""
         self._address = address
-        self._socket, self._query = open_query(interface, address, packet_sockets.borrow)
+        self._socket, self._query = open_query(interface, address, packet_sockets.borrow, own)
         self.mac = read_mac(self._socket)
         """MAC address of this machine."""
 

@@ -1,4 +1,7 @@
-"""Reads one entry of the kernel's neighbor table, which has the results of ARP and NDP."""
+"""Reads one entry of the kernel's neighbor table, which has the results of ARP and NDP.
+
+That waits for the kernel's RTNL lock, so do it in a thread.
+"""
 
 from __future__ import annotations
 

@@ -49,9 +49,10 @@ def open_query(
     interface: str,
     address: IPv4Address | IPv6Address,
     open_socket: Callable[[str, int, bytes], socket.socket],
+    own: IPv4Address | IPv6Address | None = None,
 ) -> tuple[socket.socket, bytes]:
     """Return a packet socket for the replies about an address, and the request to send.  Raises OSError."""
-    source, target = own_address(interface, address).packed, address.packed
+    source, target = (own or own_address(interface, address)).packed, address.packed
     index = socket.if_nametoindex(interface)
     last = int.from_bytes(target[-4:], "big")  # the socket filters take ranges of the last 32 bits
     if isinstance(address, IPv4Address):

@@ -163,7 +163,7 @@ class ControlPlane:
             settings.gossip_key_file, dataplane, watches, planner.config, bgp, lambda: planner.plan
         )
         self.endpoints = HttpEndpoints(
-            context, planner, probes, self.documents, self.metrics.registry, self.features.judge_move
+            context, planner, probes, self.documents, self.metrics.scrape, self.features.judge_move
         )
 
     def _make_metrics(self) -> Metrics:

@@ -13,8 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from crier.kube import metrics_server
-from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Response, serve_once_port_is_free
-from crier.ops.metrics import CONTENT_TYPE, Registry
+from crier.ops.http.server import REQUEST_TIMEOUT, Handler, serve_once_port_is_free
 from speaker.controlplane.feature import Context
 from speaker.controlplane.health import KEY_TIMEOUT, Probes
 from speaker.controlplane.pages.handlers import Documents
@@ -35,7 +34,7 @@ class HttpEndpoints:
         planner: Planner,
         probes: Probes,
         documents: Documents,
-        metrics: Registry,
+        metrics: Handler,
         judge_move: JudgeMove,
     ) -> None:
         self._context, self._planner, self._judge_move = context, planner, judge_move
@@ -43,7 +42,7 @@ class HttpEndpoints:
         self._handlers: dict[str, Handler] = {
             **probes.handlers(),
             **documents.handlers(),
-            "/metrics": lambda: Response(200, metrics.render(), CONTENT_TYPE),
+            "/metrics": metrics,
         }
 
     async def serve_http(self) -> None:

@@ -150,6 +150,9 @@ class DataPlane:
         self._wakeup = PreciseWakeup()
         """Wakes up `run_timers`, because the core may have an earlier deadline than `_tick_at`."""
         self._tick_at = NEVER
+        self._silent_peers: dict[bytes, str] = {}
+        """The addresses whose neighbor entries are to be read, each with its interface."""
+        self._has_silent_peers = Wakeup()
         self._performed = Wakeup()
         """Wakes up `leave` after each input of the core."""
 
@@ -234,8 +237,9 @@ class DataPlane:
         """Refresh the kernel's neighbor entry of a silent peer, to which gossip is about to send."""
         with contextlib.suppress(ValueError):
             interface = self.l2.subnets.find_interface(packed := ip_to_bytes(address))
-            if interface is not None and read_neighbor(interface, packed).is_resolving:
-                self._perform(self.core.handle_unresolved_peer(packed, interface, trio.current_time()))
+            if interface is not None:
+                self._silent_peers[packed] = interface
+                self._has_silent_peers.set()
 
     def inform_first(self, name: str) -> AbstractSet[str]:
         """Return the nodes that would take over the VIPs of `name`, and must learn of its failure first."""
@@ -422,6 +426,7 @@ class DataPlane:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._wakeup.run)
+                nursery.start_soon(self._refresh_neighbors)
                 while True:
                     self._tick_at = self.core.next_deadline()
                     await self._wakeup.wait(self._tick_at)
@@ -433,6 +438,14 @@ class DataPlane:
                     self._performed.set()
         finally:
             self.pings.keep_only(frozenset())
+
+    async def _refresh_neighbors(self) -> None:
+        while True:
+            await self._has_silent_peers.wait()
+            peers, self._silent_peers = self._silent_peers, {}
+            for address, interface in peers.items():
+                if (await trio.to_thread.run_sync(read_neighbor, interface, address)).is_resolving:
+                    self._perform(self.core.handle_unresolved_peer(address, interface, trio.current_time()))
 
     async def _check_port(self, check: CheckPort) -> None:
         error = await find_connect_error(check.address, check.port, CHECK_INTERVAL, half_open=True)

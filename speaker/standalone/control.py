@@ -28,7 +28,6 @@ from bgp_lite.host import health_checks
 from crier import __version__
 from crier.ops import logs, process_metrics
 from crier.ops.http.server import Handler, Response
-from crier.ops.metrics import CONTENT_TYPE
 from crier.ops.pacing import Wakeup
 from memberlist import Config, State
 from speaker.dataplane.dataplane import DataPlane
@@ -337,7 +336,7 @@ class Standalone:
         return {
             "/healthz": lambda: Response.text("ok"),
             "/status": lambda: Response.json(self._status()),
-            "/metrics": lambda: Response(200, self.metrics.registry.render(), CONTENT_TYPE),
+            "/metrics": self.metrics.scrape,
         }
 
     def _status(self) -> StandaloneDocument:

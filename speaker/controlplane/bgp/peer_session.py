@@ -103,7 +103,10 @@ class PeerSession:
         failures = 0
         while True:
             try:
-                config = peer_config(self.peer, self.node, restarted=self.restarted)
+                identifier = await trio.to_thread.run_sync(
+                    router_id, self.peer, self.node, abandon_on_cancel=True
+                )
+                config = peer_config(self.peer, self.node, restarted=self.restarted, identifier=identifier)
             except (OSError, UsageError) as problem:
                 failures += 1
                 self._failed(f"cannot prepare the session: {problem}")

@@ -71,7 +71,8 @@ async def document(
 
     `speakers`: the other speakers, as Kubernetes knows them.  Gossip forgets a dead member.
     """
-    links, link_settings, drops = interfaces(), sysctls(), count_rp_filter_drops()
+    links = await trio.to_thread.run_sync(interfaces, abandon_on_cancel=True)
+    link_settings, drops = sysctls(), count_rp_filter_drops()
     excluded: list[str] = []
     routes: list[KernelRoute] = []
     gateways: dict[str, bool] = {}

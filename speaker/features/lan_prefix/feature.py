@@ -55,17 +55,17 @@ class LanPrefix(Feature):
                 await self._pools_changed.wait()
                 continue
             try:
-                self._dynamic_pools.report_prefixes(self._poll(links))
+                self._dynamic_pools.report_prefixes(await self._poll(links))
             except (OSError, BadNetlink) as problem:
                 log.warning("lan_prefixes_not_checked", error=problem)
             await trio.sleep(POLL_INTERVAL)
 
-    def _poll(self, links: Collection[LanLink]) -> dict[str, tuple[IPv6Network, ...]]:
+    async def _poll(self, links: Collection[LanLink]) -> dict[str, tuple[IPv6Network, ...]]:
         """Return the prefixes in use, by interface.  Static ones count only without advertised ones."""
         in_use: dict[str, tuple[IPv6Network, ...]] = {}
         for link in links:
             reader, tracker = self._trackers[link]
-            found = reader.read()
+            found = await trio.to_thread.run_sync(reader.read)
             # `refreshed`: the prefixes from router advertisements.  `update` returns True if the tracker
             # needs new advertisements to tell which of them are stale.
             if tracker.update(found.refreshed, trio.current_time()):

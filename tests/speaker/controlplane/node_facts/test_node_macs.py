@@ -10,13 +10,13 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-import trio
 
 from crier.diagnosis.checks.vip.conflicts import explain_other_host
 from crier.kube.model.node import Node
 from crier.net import arp
 from lab.host import netns, run_directory
 from speaker.controlplane.node_facts.node_macs import LOOKUP_INTERVAL, MAX_LOOKUPS, NodeMacs
+from tests.tools.kernel_locks import run_inside
 from tests.tools.waiting import wait_until
 
 MAC, PRINTER = "02:00:00:00:00:14", "02:00:00:00:00:3c"
@@ -51,7 +51,7 @@ def test_a_node_is_recognized_on_any_of_its_networks(speaker, internal_ip):
         macs = NodeMacs()
         assert macs.queue_lookup(MAC, 0.0)
         assert macs.queue_lookup(PRINTER, 0.0)
-        netns.inside(speaker, lambda: trio.run(macs.run_lookups, nodes, ["gone0", "eth0"]))
+        run_inside(speaker, macs.run_lookups, nodes, ["gone0", "eth0"])
         return macs.nodes
 
     assert wait_until(identify) == {MAC: "gpu-1"}
@@ -63,7 +63,7 @@ def test_a_lookup_sends_no_probe_and_takes_no_proxy_for_the_node_behind_it(speak
     macs.queue_lookup(MAC, 0.0)
     arp_socket = partial(socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x0806))
     with netns.inside(speaker, arp_socket) as capture:
-        netns.inside(speaker, lambda: trio.run(macs.run_lookups, nodes, ["eth0"]))
+        run_inside(speaker, macs.run_lookups, nodes, ["eth0"])
         reply = arp.decode(capture.recv(100, socket.MSG_DONTWAIT))
     assert (socket.inet_ntoa(reply.target_ip), macs.nodes) == ("192.0.2.1", {})
 
