@@ -280,6 +280,7 @@ class ProgramManager:
 
     def _prepare_attachments(self, program: PersistenceProgram, *, may_use_tcx: bool) -> Attachments:
         """Note the ids of the programs before they are attached, so that no crash leaves an unknown one."""
+        # The program is loaded twice, so that it can move to the front of a hook without a gap.
         ids = frozenset(each.id for copy in program.copies for each in copy)
         is_recorded = self._state_file.update(programs=self._state_file.state.programs | ids)
         # The next speaker must find these programs to remove them.  tcx identifies a program only by its id,

@@ -1,8 +1,8 @@
 """Attaches the BPF program of connection persistence to the tc ingress and egress of interfaces.
 
 The program must be the first, because a network plugin's program would reset connections that it does not
-know.  While it moves to the front, a *trampoline* runs it there, so no frame misses it.  `put_first` and
-`detach` block, so call them in a thread.
+know.  It is loaded twice: to move to the front without a gap, one *copy* is attached before the other is
+detached.  `put_first` and `detach` block, so call them in a thread.
 
 A *hook* is the ingress or the egress of one interface.  There are two ways to attach: tcx (Linux 6.6), whose
 programs all run first, and classic tc filters.  An *installation* is one deployment of Crier; several can
@@ -53,10 +53,10 @@ class Attachments:
     def put_first(self, interface: int) -> Position:
         """Attach the program, or move it to the front.  Raises OSError."""
         ingress = self._open_hook(interface, Direction.INGRESS)
-        position = self._put_first(ingress, *(copy.ingress for copy in self._copies))
+        position = self._put_first(ingress, [copy.ingress for copy in self._copies])
         try:
             egress = self._open_hook(interface, Direction.EGRESS)
-            self._put_first(egress, *(copy.egress for copy in self._copies))
+            self._put_first(egress, [copy.egress for copy in self._copies])
             self.has_foreign_egress[interface] = bool(self._find_foreign(egress.list_programs()))
         except OSError:  # persistence works with the ingress alone
             position = Position.WITHOUT_EGRESS if position is Position.FIRST else position
@@ -66,30 +66,23 @@ class Attachments:
             return Position.BEHIND
         return position
 
-    def _put_first(self, hook: Hook, program: Program, trampoline: Program) -> Position:
-        """Make the program the first of a hook.  Return the position that it had."""
-        name, listed = self._installation.name, hook.list_programs()
-        own = {each.id: each for each in listed if each.id in self.ids}
-        if program.id not in own:
-            hook.attach(program, name)
-        if trampoline.id in own:  # a move has failed halfway, or the control plane has ended during one
-            hook.detach(own[trampoline.id])
-        if own.keys() != {program.id}:
-            listed = hook.list_programs()
-        ahead = self._find_ahead(listed)
-        if program.id not in own:
-            return Position.BEHIND if ahead else Position.MISSING
-        if not ahead:
+    def _put_first(self, hook: Hook, copies: Sequence[Program]) -> Position:
+        """Make one of the copies the first program of a hook.  Return the position that it had."""
+        listed = hook.list_programs()
+        own = [each for each in listed if each.id in self.ids]
+        for extra in own[1:]:  # a speaker has ended between attaching one copy and detaching the other
+            hook.detach(extra)
+        if not own:
+            hook.attach(copies[0], self._installation.name)
+            return Position.BEHIND if self._find_ahead(hook.list_programs()) else Position.MISSING
+        if not (ahead := self._find_ahead(listed)):
             return Position.FIRST
         # Attaching again cannot overtake a classic filter with a lower priority number.  In tcx, all have 0.
-        if ahead[0].priority < own[program.id].priority:
+        if ahead[0].priority < own[0].priority:
             return Position.BEHIND
-        # The trampoline must not stay, because it stops working when the speaker ends.
-        for new, old in ((trampoline, program), (program, trampoline)):
-            hook.attach(new, name)
-            for each in hook.list_programs():
-                if each.id == old.id:
-                    hook.detach(each)
+        # The new copy comes before the old one goes, so no frame misses both.
+        hook.attach(next(copy for copy in copies if copy.id != own[0].id), self._installation.name)
+        hook.detach(own[0])
         return Position.OVERTAKEN
 
     def _find_ahead(self, listed: Sequence[Attached]) -> list[Attached]:

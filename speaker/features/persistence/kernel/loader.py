@@ -48,10 +48,12 @@ class Descriptors(NamedTuple):
     """File descriptors, by the names in the source."""
 
     maps: dict[str, int]
-    programs: dict[str, int]
+    copies: list[dict[str, int]]
+    """Two copies of the programs.  tcx attaches each program only once, so the speaker needs a second one to
+    get in front of another program without a gap."""
 
     def list_all(self) -> list[int]:
-        return [*self.maps.values(), *self.programs.values()]
+        return [fd for named in (self.maps, *self.copies) for fd in named.values()]
 
 
 class NotLoaded(Exception):
@@ -75,17 +77,23 @@ def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True, has_egress: bool
     if balances and earlier and Map(earlier["clients"]).max_entries == _UNUSED_SIZE:
         os.close(earlier.pop("clients"))
     try:
-        loaded = libbpf.load(OBJECT, sizes=chosen, reuse=earlier)
+        first = libbpf.load(OBJECT, sizes=chosen, reuse=earlier)
+        try:
+            second = libbpf.load(OBJECT, reuse=first.maps)
+        except OSError:
+            first.close()
+            raise
     except OSError as problem:
         raise _explain(problem) from None
     finally:
         _close(earlier)
+    _close(second.maps)
     if not earlier:
         pins.remove(pin_dir)
     for name in pins.PINNED_MAPS:
-        if name not in earlier and not pins.pin(pin_dir, name, loaded.maps[name]):
+        if name not in earlier and not pins.pin(pin_dir, name, first.maps[name]):
             break  # the node has no bpffs
-    return Descriptors(loaded.maps, loaded.programs)
+    return Descriptors(first.maps, [first.programs, second.programs])
 
 
 def _close(named: Mapping[str, int]) -> None:

@@ -81,27 +81,26 @@ def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.S
 
 
 class Copy(NamedTuple):
-    """The program for both directions, or the two trampolines that run it with a tail call."""
+    """One of two identical copies of the program.  To get ahead of a network plugin's program on a tc hook,
+    the speaker attaches the spare copy in front and then detaches the other, so no frame misses both.
+    """
 
     ingress: Program
     egress: Program
 
 
 class PersistenceProgram:
-    """The maps and the loaded program.
+    """The maps and the two copies of the loaded program.
 
     `write` may take a second, so call it in a thread.  The other methods take microseconds.
     """
 
     def __init__(self, descriptors: Descriptors) -> None:
         self.maps = {name: Map(fd) for name, fd in descriptors.maps.items()}
-        programs = {name: Program(fd) for name, fd in descriptors.programs.items()}
-        self.copies = (
-            Copy(programs["crier_ingress"], programs["crier_egress"]),
-            Copy(programs["crier_to_ingress"], programs["crier_to_egress"]),
-        )
-        """The program itself, and its trampolines."""
-        self._injector = programs["crier_inject"]
+        self.copies = [
+            Copy(Program(each["crier_ingress"]), Program(each["crier_egress"])) for each in descriptors.copies
+        ]
+        self._injector = Program(descriptors.copies[0]["crier_inject"])
         self._written: dict[str, Entries] = {}
         """The entries that each map has since the last successful `write`."""
 

@@ -1,7 +1,7 @@
 """Tests that the BPF program of connection persistence is first at an interface, and leaves others alone.
 
-A network plugin's program would reset connections that it does not know.  `copies` has our program, and then
-its *trampolines*, which run it while it moves to the front.  Each test gets eth0 of a new network
+A network plugin's program would reset connections that it does not know.  `LoadedProgram` loads two *copies*
+of ours, so that one can go to the front before the other is detached.  Each test gets eth0 of a new network
 namespace, with tcx and with classic tc.  `put_first` attaches the program, and returns where it was before:
 after `FIRST`, `MISSING` and `OVERTAKEN` it is first, and `BEHIND` means that it cannot be.  A state file
 lists the programs of an installation (one deployment of Crier), so that `leftovers` removes only these.
@@ -9,7 +9,6 @@ lists the programs of an installation (one deployment of Crier), so that `leftov
 
 from __future__ import annotations
 
-import itertools
 import socket
 from contextlib import ExitStack, closing
 from dataclasses import replace
@@ -84,7 +83,7 @@ def test_the_program_goes_before_a_plugin_and_stays_there(interface):
     assert (first in ours.ids, second) == (True, interface.plugin.id)
 
 
-def test_the_program_overtakes_a_later_one_without_a_gap(interface, copies, monkeypatch):
+def test_the_program_overtakes_a_later_one_without_a_gap(interface, monkeypatch):
     ours, seen, detach = interface.start_speaker(), [], interface.kind.detach
     interface.put_first(ours)
     interface.add_plugin()
@@ -95,32 +94,8 @@ def test_the_program_overtakes_a_later_one_without_a_gap(interface, copies, monk
         lambda hook, each: (detach(hook, each), seen.extend(hook.list_programs()[:1])),
     )
     assert [interface.put_first(ours) for _ in range(2)] == [Position.OVERTAKEN, Position.FIRST]
-    program, trampoline = (copy.ingress.id for copy in copies[0])
-    assert [each.id for each in seen] == [trampoline, program]
-    assert interface.list_ids() == [program, interface.plugin.id]
-
-
-@pytest.mark.parametrize("failing_step", range(4))
-def test_a_move_that_has_failed_halfway_is_finished(interface, copies, failing_step, monkeypatch):
-    ours, steps = interface.start_speaker(), itertools.count()
-    interface.put_first(ours)
-    interface.add_plugin()
-
-    def fail_once(method):
-        def run(*arguments):
-            if next(steps) == failing_step:
-                raise OSError("no memory")
-            method(*arguments)
-
-        return run
-
-    for name in ("attach", "detach"):
-        monkeypatch.setattr(interface.kind, name, fail_once(getattr(interface.kind, name)))
-    with pytest.raises(OSError, match="no memory"):
-        interface.put_first(ours)
-    assert ours.ids.intersection(interface.list_ids())
-    interface.put_first(ours)
-    assert interface.list_ids() == [copies[0][0].ingress.id, interface.plugin.id]
+    assert [each.id in ours.ids for each in seen] == [True]
+    assert interface.list_ids()[1:] == [interface.plugin.id]
 
 
 def test_a_speaker_removes_its_predecessor_and_nothing_else(interface):

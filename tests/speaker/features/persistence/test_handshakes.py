@@ -57,13 +57,6 @@ def test_only_many_ports_are_read_with_a_scan_of_the_whole_table(lan, vip, count
     assert table.read_batches.call_count == scans
 
 
-def test_the_trampolines_run_the_programs_of_both_directions(lan, vip, monkeypatch):
-    monkeypatch.setattr(lan["a"].program, "copies", lan["a"].program.copies[::-1])
-    read = watch(lan, vip)
-    send_syn(lan, vip).reply("SA")
-    assert read() == Tally(tries=1, failures=0)
-
-
 def test_silence_and_a_reset_are_failures_and_a_repeated_syn_ack_is_no_further_success(lan, vip):
     read = watch(lan, vip)
     _, refused, accepted = (send_syn(lan, vip) for _ in range(3))

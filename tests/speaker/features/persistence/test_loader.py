@@ -238,11 +238,10 @@ def test_the_object_files_and_the_layout_match_their_sources():
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
 
 
-def test_the_kernel_verifies_the_two_large_programs_only_once(monkeypatch):
+def test_both_copies_are_whole_programs(monkeypatch):
+    """A tail call would stop working when the speaker ends, because the kernel then empties its map."""
     verified = []
     monkeypatch.setattr(libbpf, "load", partial(libbpf.load, on_verified=verified.append))
     LoadedProgram("a", LINK).close()
-    assert sorted(each.name for each in verified if len(each.instructions) > 200) == [
-        "crier_egress",
-        "crier_ingress",
-    ]
+    large = [each.name for each in verified if len(each.instructions) > 200]
+    assert sorted(large) == ["crier_egress"] * 2 + ["crier_ingress"] * 2

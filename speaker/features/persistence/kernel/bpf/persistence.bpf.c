@@ -276,27 +276,6 @@ SEC("tc") int crier_egress(struct __sk_buff *skb)
     return GO_ON;
 }
 
-/* The trampolines run the two programs while the speaker moves them to the front of a hook: tcx attaches a program
- * only once, and a second load would double the verifier's work.  The kernel empties this map when the speaker ends. */
-struct {
-    __uint(type, BPF_MAP_TYPE_PROG_ARRAY);
-    __uint(key_size, sizeof(__u32));
-    __uint(max_entries, 2);
-    __array(values, int(struct __sk_buff *));
-} entry_points SEC(".maps") = {.values = {crier_ingress, crier_egress}};
-
-SEC("tc") int crier_to_ingress(struct __sk_buff *skb)
-{
-    bpf_tail_call(skb, &entry_points, 0);
-    return GO_ON;
-}
-
-SEC("tc") int crier_to_egress(struct __sk_buff *skb)
-{
-    bpf_tail_call(skb, &entry_points, 1);
-    return GO_ON;
-}
-
 /* Is attached nowhere.  The speaker runs it to let a test frame arrive on the interface in `cb[0]`. */
 SEC("tc") int crier_inject(struct __sk_buff *skb)
 {
