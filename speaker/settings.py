@@ -275,11 +275,13 @@ class Settings(CommonSettings):
         needs="--egress",
         help="the IPAddressPools from whose addresses pods may send, separated by commas; empty: all",
     )
-    answer_pings: bool = flags.switch(
+    answer_pings: bool | None = flags.setting(
         "--answer-pings",
+        flags.optional_boolean,
         env="CRIER_ANSWER_PINGS",
-        default=True,
-        help="a VIP with a ready endpoint answers pings of its clients; needs --keep-connections",
+        metavar="BOOL",
+        help="a VIP with a ready endpoint answers pings from its own subnet; true: from all clients, past "
+        "the node's firewall; false: none; needs --keep-connections",
     )
     state_dir: Path = flags.path(
         "--state-dir",

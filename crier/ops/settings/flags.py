@@ -96,7 +96,7 @@ class Flag:
     @property
     def is_switch(self) -> bool:
         """True if the setting is a switch, which is either on or off."""
-        return self.parse is boolean
+        return self.parse in (boolean, optional_boolean)
 
     @property
     def title(self) -> str:
@@ -227,6 +227,11 @@ def boolean(text: str) -> bool:
     if text in ("0", "f", "F", "false", "FALSE", "False"):
         return False
     raise ValueError(f"{text!r} is neither true nor false")
+
+
+def optional_boolean(text: str) -> bool | None:
+    """Convert the text of a switch whose default, "", is neither on nor off."""
+    return boolean(text) if text else None
 
 
 def address(name: str, *, help: str, env: str = "", needs: str = "") -> IPv4Address | IPv6Address | None:

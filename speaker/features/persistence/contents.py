@@ -176,11 +176,14 @@ class WantedContents:
     A map whose inputs are not known yet is missing there, and stays as an earlier control plane has left it.
     """
 
-    def __init__(self, paths: Paths, dataplane: DataPlaneState, *, replies_to_pings: bool) -> None:
+    def __init__(self, paths: Paths, dataplane: DataPlaneState, *, replies_to_pings: bool | None) -> None:
         self.maps: Contents = {}
         self._paths = paths
         self._dataplane = dataplane
-        self._service_reader = vips.ServiceReader(dataplane.hello.node, replies_to_pings=replies_to_pings)
+        self._make_reader = partial(
+            vips.ServiceReader, dataplane.hello.node, replies_to_pings=replies_to_pings
+        )
+        self._service_reader = self._make_reader()
         self._service_facts = ServiceFacts()
         self._tables = shares.Tables()
         self._settled = SettledVips()
@@ -188,6 +191,7 @@ class WantedContents:
         # the inputs from which the entries were computed
         self._paths_version: int | None = None
         self._services: object = None
+        self._subnets: AbstractSet[str] = frozenset()
         self._shares: shares.Shares | None = None
         self._vip_inputs: VipInputs | None = None
         self._port_inputs: PortInputs | None = None
@@ -207,6 +211,10 @@ class WantedContents:
             self.maps |= self._paths.list_entries()
 
     async def update_services(self, plan: L2Plan) -> None:
+        own = self._dataplane.addresses
+        if own is not None and (subnets := {each.subnet for each in own.subnets}) != self._subnets:
+            self._subnets, self._services = subnets, None
+            self._service_reader = self._make_reader(subnets=subnets)
         if plan.services is not self._services:
             self._services = plan.services
             before = self._service_facts

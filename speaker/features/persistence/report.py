@@ -48,7 +48,14 @@ class Report:
         if not self._settings.keep_connections:
             return KeepingStatus(connections=connections)
         code, text, silent = self._explain_not_working() or self._find_partial_failure() or _NO_PROBLEM
-        return KeepingStatus(enabled=True, problem=text, connections=connections, silent=silent, code=code)
+        return KeepingStatus(
+            enabled=True,
+            problem=text,
+            connections=connections,
+            silent=silent,
+            code=code,
+            limits_pings=self._settings.answer_pings is None,
+        )
 
     def describe_balancing(self) -> BalancingStatus:
         if not self._settings.balance:

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from ipaddress import ip_network
-from typing import Final, TypeVar
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from typing import Final, TypeAlias, TypeVar
 
 from msgspec import Struct, field
 
@@ -33,6 +33,7 @@ MAX_PING_RANGES: Final = 65536
 """The sizes of the maps `ports` and `ping_ranges`."""
 _NO_PINGS: Final = VipFlag(0)
 
+Network: TypeAlias = IPv4Network | IPv6Network
 Key = TypeVar("Key")
 Value = TypeVar("Value")
 
@@ -48,7 +49,7 @@ class ServiceFacts(Struct):
     """
     udp_vips: set[str] = field(default_factory=set)
     ping_ranges: dict[bytes, bytes] = field(default_factory=dict)
-    """The map with the `loadBalancerSourceRanges` from which each VIP may be pinged."""
+    """The map with the ranges from which each VIP may be pinged."""
 
     def replace(self, outdated: ServiceFacts, current: ServiceFacts) -> ServiceFacts:
         """Return these facts with a part replaced.  A field without a change stays the same object."""
@@ -74,8 +75,10 @@ def _replace_items(
 class ServiceReader:
     """Turns each new plan into `ServiceFacts`, and reads only the addresses of Services that have changed."""
 
-    def __init__(self, me: str, *, replies_to_pings: bool) -> None:
+    def __init__(self, me: str, *, replies_to_pings: bool | None, subnets: Iterable[str] = ()) -> None:
+        """`replies_to_pings` None: a VIP replies only within those of this node's `subnets` that it is in."""
         self._me, self._replies_to_pings = me, replies_to_pings
+        self._subnets = [ip_network(each) for each in subnets]
         self._plan = L2Plan()
         self._facts = ServiceFacts()
         self._services_of: dict[str, tuple[str, ...]] = {}
@@ -105,10 +108,10 @@ class ServiceReader:
         return facts
 
     def _add_service(self, facts: ServiceFacts, address: str, planned: PlannedService) -> None:
-        pings = _find_pings(planned) if self._replies_to_pings else _NO_PINGS
+        clients = self._find_ping_clients(address, planned)
+        pings = VipFlag.PINGS if clients is None else VipFlag.PINGS_OF_SOME if clients else _NO_PINGS
         facts.vips[address] = facts.vips[address] | pings if address in facts.vips else pings
-        if pings is VipFlag.PINGS_OF_SOME:
-            facts.ping_ranges |= dict.fromkeys(_list_ranges(address, planned.service.source_ranges), b"")
+        facts.ping_ranges |= {_make_range_key(address, each): b"" for each in clients or ()}
         gone = _find_gone_protocols(planned, self._me)
         for each in planned.service.ports:
             if each.protocol == "UDP":
@@ -118,6 +121,24 @@ class ServiceReader:
                 flags = PortFlag.GONE if each.protocol in gone else PortFlag(0)
                 # If several Services have the port, it is GONE only if that holds for all of them.
                 facts.ports[port] = facts.ports.get(port, flags) & flags
+
+    def _find_ping_clients(self, vip: str, planned: PlannedService) -> list[Network] | None:
+        """Return the networks whose pings a Service's VIP replies to; None for all."""
+        is_ready = any(endpoint.ready for each in planned.slices for endpoint in each.endpoints)
+        if self._replies_to_pings is False or not is_ready:
+            return []
+        service = planned.service
+        admitted = [*_parse_ranges(vip, service.source_ranges)] if service.has_source_ranges else None
+        if self._replies_to_pings:
+            return admitted
+        # The program runs before the node's firewall.  In the VIP's own subnet, ARP reveals it anyway.
+        address = ip_address(vip)
+        own = [each for each in self._subnets if address in each]
+        if admitted is None:
+            return own
+        # Of two networks that overlap, one contains the other.
+        pairs = ((subnet, each) for subnet in own for each in admitted if subnet.overlaps(each))
+        return [max(pair, key=lambda each: each.prefixlen) for pair in pairs]
 
 
 def _list_vips(planned: PlannedService | None) -> Iterable[str]:
@@ -133,22 +154,19 @@ def _list_vips(planned: PlannedService | None) -> Iterable[str]:
     return dict.fromkeys(planned.addresses)
 
 
-def _find_pings(planned: PlannedService) -> VipFlag:
-    """Return to whose pings a Service's VIPs reply: nobody's without a ready endpoint."""
-    if not any(endpoint.ready for each in planned.slices for endpoint in each.endpoints):
-        return _NO_PINGS
-    return VipFlag.PINGS_OF_SOME if planned.service.has_source_ranges else VipFlag.PINGS
-
-
-def _list_ranges(vip: str, ranges: Iterable[str]) -> Iterator[bytes]:
-    """Yield the keys of the map `ping_ranges` for the source ranges of the VIP's IP version."""
+def _parse_ranges(vip: str, ranges: Iterable[str]) -> Iterator[Network]:
+    """Yield the source ranges of the VIP's IP version."""
     for text in ranges:
         with suppress(ValueError):  # kube-proxy ignores an invalid range, too
             network = ip_network(text, strict=False)
             if (network.version == 6) == (":" in vip):
-                # The key of this prefix trie has 128 bits for the VIP, and 128 for the client.
-                bits = 256 - (network.max_prefixlen - network.prefixlen)
-                yield PingRange(bits, address_key(vip), to_16_bytes(network.network_address.packed)).pack()
+                yield network
+
+
+def _make_range_key(vip: str, clients: Network) -> bytes:
+    """Return a key of the prefix trie `ping_ranges`, which has 128 bits each for the VIP and the client."""
+    bits = 256 - (clients.max_prefixlen - clients.prefixlen)
+    return PingRange(bits, address_key(vip), to_16_bytes(clients.network_address.packed)).pack()
 
 
 def _find_gone_protocols(planned: PlannedService, me: str) -> AbstractSet[str]:

@@ -11,6 +11,8 @@ but a node that has all pods serves alone, which saves a hop.
 from __future__ import annotations
 
 from dataclasses import replace
+from ipaddress import ip_network
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,12 +20,14 @@ from crier.election.candidates import ServiceOptions
 from crier.kube.model.service import ServicePort
 from speaker.controlplane.l2.plan import L2Planner, plan
 from speaker.features.persistence import vips
+from speaker.features.persistence.contents import WantedContents
 from speaker.features.persistence.kernel.keys import address_key
-from speaker.features.persistence.kernel.layout import PingRange, PortFlag, VipFlag
+from speaker.features.persistence.kernel.layout import PingRange, PortFlag, Vip, VipFlag
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.shares import Port, Share
 from speaker.features.persistence.new_endpoints import READY_TIMEOUT, NewEndpoints
 from speaker.features.persistence.plan import ServiceOnNode, SharePlanner
+from speaker.ipc.messages import InterfaceSubnet, NodeAddresses
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -37,8 +41,9 @@ from tests.speaker.controlplane.builders import (
     view,
 )
 from tests.speaker.controlplane.dataplane_states import vip_status
+from tests.speaker.controlplane.lab import settings
 
-IP = "10.20.30.1"
+IP, OWN_SUBNET = "10.20.30.1", "10.20.30.0/24"
 ALL = frozenset("abc")
 HTTP = Port(IP, "TCP", 80)
 SPREAD = endpoint("a"), endpoint("b")
@@ -300,6 +305,35 @@ def test_only_the_clients_that_a_service_admits_may_ping_it():
     assert facts.vips == {IP: VipFlag.PINGS_OF_SOME}
     # 248 bits: 128 of the VIP, and the IPv4-mapped /24.
     assert [*facts.ping_ranges] == [PingRange(248, address_key(IP), address_key("192.0.2.0")).pack()]
+
+
+@pytest.mark.parametrize(
+    ("subnets", "ranges", "clients"),
+    [
+        ([OWN_SUBNET, "198.51.100.0/24", "2001:db8::/64"], None, [OWN_SUBNET]),
+        (["198.51.100.0/24"], None, []),  # a routed VIP
+        ([OWN_SUBNET], ("0.0.0.0/0",), [OWN_SUBNET]),
+        ([OWN_SUBNET], (f"{IP}/32", "198.51.100.0/24"), [f"{IP}/32"]),
+        ([OWN_SUBNET], ("no range",), []),
+    ],
+)
+async def test_by_default_only_admitted_clients_in_its_subnet_may_ping_a_vip(subnets, ranges, clients):
+    planned = make_plan(endpoint("a"), has_source_ranges=ranges is not None, source_ranges=ranges or ())
+    dataplane = SimpleNamespace(hello=SimpleNamespace(node="a"), member_statuses=(), vip_statuses=())
+    default = settings().answer_pings
+    wanted = WantedContents(None, dataplane, replies_to_pings=default)
+    for present in (["203.0.113.0/24"], subnets):  # the node's subnets change
+        dataplane.addresses = NodeAddresses((), tuple(InterfaceSubnet(each, "eth0") for each in present))
+        await wanted.update_services(planned)
+        await wanted.update_vips(frozenset(), (), None, 0.0)
+    assert [*wanted.maps["ping_ranges"]] == [
+        PingRange(224 + each.prefixlen, address_key(IP), address_key(str(each[0]))).pack()
+        for each in map(ip_network, clients)
+    ]
+    assert (
+        wanted.maps["vips"][address_key(IP)]
+        == Vip(flags=VipFlag.ELSEWHERE | VipFlag.PINGS_OF_SOME * bool(clients)).pack()
+    )
 
 
 def test_the_owner_of_a_vip_remembers_the_one_before():

@@ -15,7 +15,7 @@ async def test_a_round_needs_a_reason(change, nursery):
     settings = SimpleNamespace(connection_wait=5, balance=False, answer_pings=False, egress=False)
     writer = MapWriter(
         settings,
-        SimpleNamespace(hello=SimpleNamespace(node="a"), links=()),
+        SimpleNamespace(hello=SimpleNamespace(node="a"), links=(), addresses=None),
         Mock(),
         list_bgp_vips=lambda: world.bgp,
         takes_new_flows=lambda: True,
