@@ -52,6 +52,8 @@ class StepName(StrEnum):
     """The replies to real clients that a node's conntrack has seen."""
     HERE = "here"
     """A test from this machine that proves nothing, or was not sent."""
+    PING = "ping"
+    """Whose pings the VIP answers."""
     EGRESS = "egress"
     """The SNAT of the Service's pods to the VIP."""
     SOURCE_PORT = "source-port"

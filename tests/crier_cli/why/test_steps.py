@@ -90,6 +90,7 @@ MOVED = replace(HEALTHY, events=tuple(assigned_event(*each, at=str(at)) for at, 
 # Connection persistence (`keeping`) lets connections survive a move.  `KeepingStatus()`, the default, is off.
 KEEPING = {"iris1": KeepingStatus(enabled=True), "iris2": KeepingStatus(enabled=True, problem="no BPF")}
 NO_KEEPING_ON_IRIS2 = change_documents(HEALTHY, keeping=lambda node: KEEPING.get(node, KeepingStatus()))
+LIMITS_PINGS = change_documents(HEALTHY, keeping=lambda _: KeepingStatus(enabled=True, limits_pings=True))
 IRIS2_SILENT, IRIS1_SILENT = (cluster(silent=[node], **ON_IRIS1) for node in ("iris2", "iris1"))
 PINNED, DRAINED = with_web(is_pinned_by_user=True), cluster(drains={"iris2": "*"}, **ON_IRIS1)
 PREFERS = ad_object(preferredNodeSelectors=[{"weight": 1, "preference": on_node("iris3")[0]}])
@@ -156,6 +157,8 @@ STEPS = {
     "broken persistence": (with_pods(UNCHECKED, state=NO_KEEPING_ON_IRIS2), "node", ["*ce on iris2, that*"]),
     "unknown persistence": (with_pods(UNCHECKED, state=IRIS2_SILENT), "node", ["*ce on iris1, that*"]),
     "only tests of the address": (with_tests(Connection(WEB, 80), *NOT_TO_WEB), "port", ["*serves port 80"]),
+    "pings from the subnet": (LIMITS_PINGS, "ping", ["ok only hosts in*own subnet*--answer-pings=true*"]),
+    "pings as the user has chosen": (NO_KEEPING_ON_IRIS2, "ping", []),
     "a failure on another node": (with_tests(FAILED, node="iris2"), "port", []),
     "one of two ports is closed": (with_tests(FAILED, state=TWO_PORTS), "port", [f"fail {WEB} port 80: *"]),
     "the tests time out": (UNTESTED, "port", ["* iris1 has not tested its ports: timeout*"]),
