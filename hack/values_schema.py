@@ -52,6 +52,8 @@ OF_KUBERNETES: Final = {
     "strategy": {"type": "object", "properties": {"type": {"enum": ["RollingUpdate", "Recreate"]}}},
 }
 """The schemas of values whose limits come from a field of a manifest, not from a flag."""
+OPTIONAL_SWITCHES: Final = {"answerPings"}
+"""Values whose default, null, is neither on nor off."""
 THRESHOLD: Final = {
     "type": "object",
     "required": ["percent"],
@@ -209,6 +211,8 @@ def schema(value: Any, flags: Mapping[str, Flag], name: str = "", path: str = ""
         return describe_objects(name)
     if name in OF_KUBERNETES:
         return OF_KUBERNETES[name]
+    if name in OPTIONAL_SWITCHES:
+        return {"type": ["boolean", "null"]}
     match value:
         case bool():
             return {"type": "boolean"}

@@ -218,8 +218,8 @@ speaker:
   netAdmin: true
   # mount the node's /sys/fs/bpf, where a speaker leaves its flow maps for the next one; false if nodes lack that directory
   mountBPFFS: true
-  # VIPs answer pings
-  answerPings: true
+  # a VIP answers pings from its own subnet; true: from all clients, past the node's firewall; false: none
+  answerPings: null
   # layer 2: spread the new connections of each VIP over all nodes
   balance: false
   # the pods of a Service with the annotation crier.dev/egress send from its address; the speakers may then read all pods

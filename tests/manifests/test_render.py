@@ -679,8 +679,12 @@ def test_the_values_for_the_nodes_directories(
     assert list(host_paths(pods(helm.render({"speaker": values}, tmp_path))["speaker"])) == mounted
 
 
-@pytest.mark.parametrize(("values", "variable"), [({}, None), ({"answerPings": False}, "false")])
-def test_a_value_turns_pings_off(values: dict[str, Any], variable: str | None, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("values", "variable"), [({}, None), ({"answerPings": False}, "false"), ({"answerPings": True}, "true")]
+)
+def test_only_an_explicit_value_changes_whose_pings_are_answered(
+    values: dict[str, Any], variable: str | None, tmp_path: Path
+) -> None:
     (speaker,) = pods(helm.render({"speaker": values}, tmp_path))["speaker"]["containers"]
     assert read_environment(speaker).get("CRIER_ANSWER_PINGS") == variable
 

@@ -268,8 +268,8 @@ spec:
 - name: CRIER_HICCUP_TIME
   value: {{ $values.hiccupTime | quote }}
 {{- end }}
-{{- if not $values.answerPings }}
+{{- if kindIs "bool" $values.answerPings }}
 - name: CRIER_ANSWER_PINGS
-  value: "false"
+  value: {{ $values.answerPings | quote }}
 {{- end }}
 {{- end }}
