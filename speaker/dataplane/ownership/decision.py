@@ -30,6 +30,7 @@ from typing import Final
 import msgspec
 
 from crier.election.owner import Choice
+from speaker.dataplane.ownership.conflicts import PROBES
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.election import WITNESSES, OwnerElection
 from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME
@@ -52,6 +53,11 @@ TURN_TIMEOUT: Final = 0.5
 """Seconds after a failure in which the first candidate must respond.  Then it is the second candidate's turn,
 and so on.  Turns are needed because speakers may know different orders of the candidates.
 """
+SLOW_START_TIME: Final = 5.0
+"""Seconds that the first candidate gets for VIPs without a record if it may be starting, or if they are more
+than `FEW_NEW_VIPS`, so that their probes wait for its budget of frames.
+"""
+FEW_NEW_VIPS: Final = 2
 STAND_IN_TURN_TIMEOUT: Final = 0.05
 """The same among speakers that are no candidates, and can only stand in.  They do not know which of them are
 on the VIP's LAN.  Their turns can be short, because two stand-ins give the same replies.
@@ -121,9 +127,9 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
 
     record: Record
     """The highest record.  Its version is 0 if there is none."""
-    is_untried: bool = False
-    """True if the controller has just chosen the address, and will replace it if ARP probes find another host
-    with it.  No client uses it yet.
+    needs_probes: bool = False
+    """True if no speaker has used the address, and the controller would replace it if ARP probes find another
+    host with it.  Or if it is a peer's turn first, which may have found such a host.
     """
     owner_works: bool
     """True if the owner in the record can get the packets."""
@@ -150,6 +156,8 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     """The speaker that should respond."""
     turn: int = 0
     """Number of peers that get the chance to respond before this speaker."""
+    turn_delay: float = 0.0
+    """Seconds until the turns begin.  Without a record, the first speaker may still be probing."""
     has_better_node: bool = False
     """True if this node is doubtful, and another one should replace the failed owner."""
     may_stand_in: bool = False
@@ -209,12 +217,10 @@ def _decide_while_not_responding(vip: VipState, facts: Facts, cause: Cause, now:
         return Decision(Result.STAY_OUT, None, why, facts.stays_out_until)
     if not facts.may_start:
         return Decision(Result.STAY_OUT, facts.desired_node, why)
-    if facts.elected_speaker != facts.me:
-        if record == NO_RECORD:  # the first speaker may still be probing, so it cannot be late
-            return Decision(Result.STAY_OUT, facts.desired_node, why)
-        # The first speaker may know another order of the candidates.  Then each would wait for the other.
-        if now < (turn_at := _find_turn(vip, facts.turn, now)):
-            return Decision(Result.AWAIT_TURN, facts.desired_node, why, turn_at)
+    # The first speaker may know another order of the candidates.  Then each would wait for the other.
+    turn_at = _find_turn(vip, facts.turn, now) + facts.turn_delay
+    if facts.elected_speaker != facts.me and now < turn_at:
+        return Decision(Result.AWAIT_TURN, facts.desired_node, why, turn_at)
     return _take_turn(vip, facts, cause, now)
 
 
@@ -250,8 +256,7 @@ def _take_turn(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decisio
     if now < facts.awaits_records_until and facts.record.node != facts.me:
         # This speaker has just started.  The owner in the record may work, or a record may be on its way.
         return Decision(Result.AWAIT_RECORD, respond.owner, cause.why, facts.awaits_records_until)
-    # No client waits for an untried address, so there is time even after a start or a failure.
-    return Decision(Result.PROBE, respond.owner, cause.why) if facts.is_untried else respond
+    return Decision(Result.PROBE, respond.owner, cause.why) if facts.needs_probes else respond
 
 
 def _respond_or_stand_in(facts: Facts, why: str) -> Decision:
@@ -349,7 +354,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         is_stopping=election.is_stopping,
         node_stays=election.node_stays and election.has_gossip,
         record=record,
-        is_untried=context.is_untried(vip),
+        needs_probes=context.is_untried(vip),
         owner_works=owner_works,
         owner_runs=peers.can_respond(record.node, network_id),
         awaits_owner=record.node == vip.entry.only_pod_node and _may_return_soon(context, vip, record.node),
@@ -406,18 +411,29 @@ def _add_election(facts: Facts, context: Context, vip: VipState, choice: Choice 
         # The node of a stopping speaker may keep the VIP.  Then the successor is a stand-in on another node.
         facts.successor = election.find_successor(vip.entry) if election.is_stopping else desired_node
     if not (facts.responder_runs or vip.is_responding):
-        _add_turn(facts, election, vip)
+        _add_turn(facts, context, vip)
 
 
-def _add_turn(facts: Facts, election: OwnerElection, vip: VipState) -> None:
+def _add_turn(facts: Facts, context: Context, vip: VipState) -> None:
     """Add when this speaker steps in for a missing responder: as a candidate, or only as a stand-in."""
+    election = context.election
     if facts.may_start and facts.elected_speaker != facts.me:
         facts.turn = _count_turn(election, vip, facts.elected_speaker)
+        if vip.record is None:
+            facts.turn_delay, facts.needs_probes = _find_turn_delay(context, vip), context.probe_interval > 0
     elif facts.elected_speaker is None and facts.desired_node_is_on_lan:
         is_ready = facts.has_joined and facts.can_send and not facts.is_stopping
         is_recorded = facts.desired_node == facts.record.node
         facts.may_stand_in = is_ready and is_recorded and isinstance(vip.phase, Idle | Waiting)
         facts.turn = election.count_speakers_after(facts.record.node)
+
+
+def _find_turn_delay(context: Context, vip: VipState) -> float:
+    """Return the seconds that the first speaker may need for a VIP without a record."""
+    if not context.election.is_witness(vip.entry):
+        return NEVER  # if another host keeps the address, all speakers of a large cluster would probe it
+    is_quick = vip.probed_until > LONG_AGO and len(context.without_responder) <= FEW_NEW_VIPS
+    return PROBES * context.probe_interval + (0.0 if is_quick else SLOW_START_TIME)
 
 
 def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:

@@ -105,9 +105,10 @@ def test_255_vips_on_5_nodes_have_one_owner_each_and_only_those_of_a_lost_node_m
     assert set(share) == set(names)
     assert min(share.values()) > 255 / 5 / 2, "and each has its share"
 
-    for number, gone in enumerate(names, 1):
+    for gone in names:
+        cluster = Cluster(names, 255)  # it delivers no records, so soon each speaker would take its turn
         ownership = cluster.ownerships.pop(gone)
-        effects = cluster.update_members(10.0 * number)
+        effects = cluster.update_members(1.0)
         after = cluster.owners()
         assert cluster.views_of_owners() == {tuple(sorted(after.items()))}
         moved = {address for address in before if after[address] != before[address]}
@@ -115,7 +116,7 @@ def test_255_vips_on_5_nodes_have_one_owner_each_and_only_those_of_a_lost_node_m
         gained = {e.address for done in effects.values() for e in done if isinstance(e, StartResponding)}
         assert gained == moved, "nothing else was even touched"
         cluster.ownerships[gone] = ownership
-        cluster.update_members(10.0 * number + 5.0)
+        cluster.update_members(2.0)
         assert cluster.owners() == before, "and back to where they were"
 
 

@@ -25,7 +25,8 @@ VIP = "192.0.2.1"
 
 
 class Cluster(SpeakerSimulation):
-    def __init__(self, size=3, seed=1, tiers=None):
+    def __init__(self, size=3, seed=1, tiers=None, *, has_vip=True):
+        self.has_vip = has_vip
         self._tiers, self.cordons, self.avoided, self.clock_errors = tiers or (size,), {}, {}, {}
         super().__init__(seed=seed, size=size, vips=1, stand_in_time=300.0)
         self.run(2.0)
@@ -36,7 +37,8 @@ class Cluster(SpeakerSimulation):
     def _decode(self, name):
         state = DecodedState(generation=self.state.generation, node_count=len(self._names))
         state.cordoned, state.epoch = frozenset(self.cordons.get(name, ())), self.clock_errors.get(name, 0.0)
-        state.add(replace(self.state.vips[0], doubts=self.avoided.get(name, ())), ip_to_bytes(VIP), name)
+        if self.has_vip:
+            state.add(replace(self.state.vips[0], doubts=self.avoided.get(name, ())), ip_to_bytes(VIP), name)
         return state
 
     def tell(self, *names, cordoned=(), avoided=(), seconds=600.0):
@@ -163,24 +165,27 @@ def test_the_end_of_a_stand_in_is_told_from_a_failure():
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_a_failover_ends_with_one_owner_within_a_second_whatever_each_speaker_knows(seed):
+@pytest.mark.parametrize("event", ["failover", "new VIP"])
+def test_a_vip_soon_has_one_owner_whatever_each_speaker_knows(event, seed):
     """Each speaker draws its own facts.  One that knows none is like an earlier release."""
-    rng = random.Random(seed)
+    rng, is_failover = random.Random(seed), event == "failover"
     size = rng.choice([2, 3, 4, 5, 6])
-    cluster = Cluster(size, seed, tiers=rng.choice([(size,), (1, size - 1)]))
-    peers = [f"n{number}" for number in range(1, size)]
+    cluster = Cluster(size, seed, tiers=rng.choice([(size,), (1, size - 1)]), has_vip=is_failover)
+    peers = [f"n{number}" for number in range(is_failover, size)]
 
     def draw(name):
         # A speaker that doubts only itself waits for all others, which is the worst case.
         return rng.choice([[], [name], rng.sample(peers, rng.randint(1, len(peers)))])
 
+    cluster.has_vip = True
     for name in peers:
         cluster.clock_errors[name] = rng.choice([0.0, -900.0, 900.0])
         cluster.tell(name, cordoned=draw(name), avoided=draw(name))
         for node in draw(name):
             cluster.judge(name, node)
-    cluster.power_off("n0")
-    cluster.run(1.0)
+    if is_failover:
+        cluster.power_off("n0")
+    cluster.run(1.0 if is_failover else 2.5)
     owners, moves = cluster.owners(VIP), len(cluster.moves)
     assert len(owners) == len(cluster.responders(VIP)) == 1
     cluster.run(3.0)
