@@ -197,9 +197,7 @@ def node_changed(service: str, before: str, after: str, move: PastMove | None) -
 def moved(service: str, before: str, after: str, cause: MoveCause) -> ServiceEvent:
     """Return the Event for VIPs that the controller moves away from a node that works."""
     moving = f'its addresses move from "{before}" to "{after}"'
-    if cause is MoveCause.PODS:
-        message = f'all its ready pods are on node "{after}", so its addresses move there from "{before}"'
-    elif cause is MoveCause.CORDON:
+    if cause is MoveCause.CORDON:
         message = f"{moving}, because its node is cordoned or shuts down"
     else:
         message = f"{moving}, because its pods on that node are terminating, and a ready one runs elsewhere"

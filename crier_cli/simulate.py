@@ -4,8 +4,8 @@ The speakers elect for each VIP of a Service the node that has it in layer 2, it
 this election twice: for the cluster as it is, and after the action.  The difference for one Service is a
 `Shift`, such as from node-1 to node-2.
 
-Then it adds the moves that the controller would make later: to the node with the Service's pods, or off a
-cordoned node.  A cordon causes only such moves.
+Then it adds the moves that the controller would make later, as off a cordoned node.  A cordon causes only
+such moves.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Shift:
     bgp_after: tuple[str, ...]
     """Nodes that announce them afterwards.  For a cordon, those that routers prefer."""
     later: str = ""
-    """The node to which the addresses move on from `after`, for their pods or a cordon; or ""."""
+    """The node to which the addresses move on from `after`, in a planned move; or ""."""
     reason: str = ""
     """The code of the reason for which `after` has the addresses, such as `hash`; "" without an owner."""
 

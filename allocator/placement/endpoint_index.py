@@ -1,4 +1,4 @@
-"""Indexes the nodes of each Service's pods, from the EndpointSlices, so that a VIP can go where its pods are.
+"""Indexes the nodes of each Service's pods, from the EndpointSlices, so that a VIP can start at its pods.
 
 The controller watches all EndpointSlices of the cluster, and users can put 1,000 endpoints into each.  So it
 keeps only a summary of fixed size.
@@ -9,8 +9,26 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from crier.election.pod_nodes import PodNodes
 from crier.kube.model.endpoints import decode_nodes
+
+
+class PodNodes(NamedTuple):
+    """A summary of where the pods of one or more Services are, without the terminating ones."""
+
+    nodes: tuple[str, ...] = ()
+    """At most two, which tells whether they are on no node, one or several.  "" is outside the cluster."""
+    has_ready_pod: bool = False
+
+    @classmethod
+    def of(cls, pods: Iterable[tuple[str, bool]]) -> PodNodes:
+        """Summarize the node and the readiness of each pod."""
+        known = set(pods)
+        return cls(tuple(sorted({node for node, _ in known})[:2]), any(is_ready for _, is_ready in known))
+
+    @property
+    def only_node(self) -> str:
+        """The node of all pods, ready or not; "" if there are none, or if they are on several nodes."""
+        return self.nodes[0] if len(self.nodes) == 1 else ""
 
 
 class SliceSummary(NamedTuple):
@@ -19,7 +37,6 @@ class SliceSummary(NamedTuple):
     service: str
     """The Service, as `namespace/name`; "" if the EndpointSlice belongs to none."""
     pods: PodNodes
-    """The nodes of its pods: at most two, which tells whether they are on no node, one or several."""
 
     @classmethod
     def decode(cls, data: bytes) -> SliceSummary:
@@ -30,7 +47,7 @@ class SliceSummary(NamedTuple):
             for each in endpoints
             if not (each.conditions and each.conditions.terminating)
         )
-        return cls(service, PodNodes.of_pods(pods))
+        return cls(service, PodNodes.of(pods))
 
 
 class EndpointIndex:
@@ -56,10 +73,7 @@ class EndpointIndex:
                 self._slices[new.service] = (*self._slices.get(new.service, ()), key)
         return services
 
-    def has_slices(self, service: str) -> bool:
-        return service in self._slices
-
     def find_pod_nodes(self, services: Iterable[str]) -> PodNodes:
         """Return where the pods of all these Services are."""
-        keys = (key for service in services for key in self._slices.get(service, ()))
-        return PodNodes.combine(self._summaries[key].pods for key in keys)
+        parts = (self._summaries[key].pods for service in services for key in self._slices.get(service, ()))
+        return PodNodes.of((node, part.has_ready_pod) for part in parts for node in part.nodes)

@@ -5,7 +5,7 @@ node in the Service's ServiceL2Status.  The controller changes the annotation in
 
 - A Service gets an address, or its first L2Advertisement (`node_choice.py`).
 - Another node has announced the VIP for a while, for example after a failover (`displaced.py`).
-- The VIP should leave a cordoned node or follow its pods (`move_timing.py`), and no user has chosen its node.
+- The VIP should make a planned move, or start at its first pod (`move_timing.py`), and no user has pinned it.
 - Clients get no replies after such a move (`failed_moves.py`).
 
 Services that share an address form a *group*: they have one node, and their pods count together.  The
@@ -237,7 +237,7 @@ class Placement:
         # Another client may have removed the address and the annotation.  The VIP still is where it was.
         requested = chosen_by_user or self._announcing_node(key)
         node, refusal, _ = self._choose(service, write.addresses, write.pool, requested, now)
-        # No Service has had this address, so it has no connections, and may follow its pods untested.
+        # No Service has had this address, so it has no connections, and may go to its first pod untested.
         if not requested and next(self.vips.services_with(write.addresses), None) is None:
             self._timing.note_new_address(key)
         self._recorder.note_new_address(key)
@@ -255,14 +255,12 @@ class Placement:
         sharers = (sharer for sharer in self.vips.services_with(addresses) if sharer != service.key)
         if node := next(filter(None, map(self.vips.node_of, sharers)), ""):
             return NodeChoice(node)
-        pods = self.endpoints.find_pod_nodes([service.key])
-        pod_node = pods.only_node if pods.ready else ""  # while pods start, further ones may appear
         return self.chooser.choose(
             service,
             addresses,
             pool,
             requested=requested,
-            pod_node=pod_node,
+            pod_node=self.endpoints.find_pod_nodes([service.key]).only_node,
             vip_counts=self.vips.counts,
             now=now,
         )
@@ -351,24 +349,21 @@ class Placement:
             safe_target=_find_safe_target(statuses, placed_on),
             # When the speaker found the VIP without connections, if only that makes the handover safe.
             idle_at=max((status.idle_at for status in statuses), default=""),
-            has_slices=any(map(self.endpoints.has_slices, group)),
         )
 
-    def _assume_reason(self, placed_on: str, members: Iterable[Service]) -> MoveCause:
+    def _assume_reason(self, placed_on: str, members: Iterable[Service]) -> MoveCause | None:
         """Return the only reason that an older speaker, which reports none, can have for a handover."""
         if self.chooser.is_cordoned(placed_on):
             return MoveCause.CORDON
         is_local = any(each.has_local_policy for each in members)
-        return MoveCause.TERMINATING_POD if is_local else MoveCause.PODS
+        return MoveCause.TERMINATING_POD if is_local else None
 
     def _may_move_all(self, members: Collection[Service], move: DueMove, now: float) -> bool:
-        if move.reason is not None and move.reason.is_urgent:  # a cordoned node or a terminating pod
+        if move.reason is not None:  # a cordoned node or a terminating pod
             # The speaker has chosen among the most preferred nodes that can serve.  With the policy Local,
             # these depend on all endpoints, which only speakers keep.
             return self.chooser.is_usable(move.node)
-        # As in `find_move`, a Service that no node announces does not hold the others back.
-        announced = [each for each in members if self.is_announced(each.key)]
-        return all(self._may_move(each, move.node, now) for each in announced or members)
+        return all(self._may_move(each, move.node, now) for each in members)
 
     def _may_move(self, service: Service, node: str, now: float) -> bool:
         addresses = self.vips.addresses_of(service.key)
@@ -455,8 +450,6 @@ class Placement:
         move = self._due_moves.pop(group_key)
         if now >= move.valid_until:  # the evidence that the move resets no connection has expired
             return
-        if move.reason is MoveCause.PODS:  # with several pods, the next move to them must wait longer
-            self._timing.note_move_to_pods(group_key, self.endpoints.find_pod_nodes(group))
         before = self.vips.node_of(group_key)
         for service in sorted((services[key] for key in group), key=lambda each: (each.created, each.key)):
             if self._read_addresses(service):  # another load balancer may have emptied its status

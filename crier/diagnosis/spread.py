@@ -2,8 +2,8 @@
 
 Addresses that Services share move together, as one *group*.  The plan has two parts:
 
-1. The moves that are *due* anyway: to the node that has all the group's pods, or off a cordoned node.  The
-   controller makes them, too, but waits until they reset no connection.
+1. The moves to the node that has all the group's ready pods, and those that are *due* anyway, as off a
+   cordoned node.  The controller makes only the latter, and waits until they reset no connection.
 2. The moves that even out the rest.  A group stays if it is with all its ready pods.  If node-1 has six other
    VIPs, and node-2 and node-3 none, two move to each.
 
@@ -18,7 +18,7 @@ moves only within the tier that the ranking gives it, and is spread only over no
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from functools import cache
@@ -38,6 +38,7 @@ from crier.election.moves import (
     find_ready_nodes,
     keep_suitable_nodes,
 )
+from crier.election.owner import find_only_node
 from crier.election.ranking import ClusterFacts, Doubt
 from crier.election.sessions import has_sessions
 from crier.inspect.cluster import ClusterState
@@ -82,12 +83,18 @@ def find_moves(
         if any(each.service.is_pinned_by_user or has_sessions(each.service, each.slices) for each in members):
             continue
         move = find_move(owner, members, cluster.nodes, cluster.read_at)
-        if move and (target := _find_target(cluster, move, group, owner, counts)):
+        nodes = keep_suitable_nodes(choices.omit_doubtful(candidates, doubts), members, cluster.read_at)
+        pod_node = find_only_node(find_ready_nodes(each for member in members for each in member.slices))
+        if move:
+            target = _find_target(cluster, move, group, owner, counts)
+        else:
+            target = pod_node if pod_node != owner and pod_node in nodes else ""
+        if target:
             due.append(Relocation(group, owner, target, is_for_pods_or_cordon=True))
             counts.update({owner: -size, target: size})
         elif owner not in cluster.node_doubts:
-            nodes = choices.omit_doubtful(candidates, doubts)
-            movable[group] = owner, Mobility(size, _find_spread_nodes(owner, members, nodes, cluster.read_at))
+            nodes = frozenset() if pod_node == owner else nodes
+            movable[group] = owner, Mobility(size, nodes if owner in nodes else nodes | {owner})
     return (*due, *_find_spreading_moves(movable, counts))
 
 
@@ -97,10 +104,9 @@ def _find_target(
     """Return the node for a move that is due; "" if the move must wait."""
     peers, doubts = cluster.find_persistent_peers(owner), cluster.list_vip_doubts(group.addresses)
     facts = ClusterFacts(cluster.node_doubts, vip_counts=counts, persistent_nodes=peers)
-    allowed = {each.name for each in move.rank(facts, doubts) if move.may_go_to(each, doubts)}
     # A target whose test has failed only comes last, because `crier rebalance` tests it again.
     ranked = move.rank(facts, (*doubts, *cluster.list_failed_targets(group.services, owner)))
-    return next((each.name for each in ranked if each.name in allowed), "")
+    return next((each.name for each in ranked if each.name in move.targets), "")
 
 
 def _find_spreading_moves(
@@ -165,16 +171,6 @@ def _read_reports(cluster: ClusterState) -> tuple[dict[str, SpeakerVip], dict[st
             if not report.has_interface:
                 without_interface[report.address].add(node)
     return reports, without_interface
-
-
-def _find_spread_nodes(
-    owner: str, group: Sequence[GroupMember], nodes: frozenset[str], now: float
-) -> frozenset[str]:
-    """Return where a group may be after the spread: on its owner, or on those of `nodes` that suit it."""
-    if find_ready_nodes(each for member in group for each in member.slices) == {owner}:
-        return frozenset({owner})  # all its ready pods are there
-    nodes = keep_suitable_nodes(nodes, group, now)
-    return nodes if owner in nodes else nodes | {owner}
 
 
 def _find_tiers(report: SpeakerVip) -> Tiers:

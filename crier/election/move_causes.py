@@ -28,21 +28,17 @@ class MoveCause(StrEnum):
     CORDON = auto()
     TERMINATING_POD = auto()
     PODS = auto()
+    """Only in histories that earlier releases have written."""
     UNDONE = auto()
     """Clients got no replies after a move, so the VIP has returned."""
     USER = auto()
-
-    @property
-    def is_urgent(self) -> bool:
-        """True if new connections would be lost on the present node, so that no delay applies."""
-        return self is not MoveCause.PODS
 
     def describe(self, before: str, after: str) -> str:
         """Return the text for a move between these nodes."""
         return _TEXTS[self].format(before=before, after=after)
 
 
-PLANNED_CAUSES: Final = MoveCause.CORDON, MoveCause.TERMINATING_POD, MoveCause.PODS
+PLANNED_CAUSES: Final = MoveCause.CORDON, MoveCause.TERMINATING_POD
 """The causes of planned moves.  A speaker reports these to the controller by their names."""
 
 # Older releases drop the codes when they rewrite a history, and `move_history.py` then recovers them from

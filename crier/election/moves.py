@@ -13,7 +13,7 @@ there:
     situation                               reason    result
     node-1 is cordoned, the pod is ready    none      the VIP stays, because the pod needs node-1 anyway
     the pod terminates                      CORDON    the VIP goes to node-2, which has the fewest VIPs
-    a new pod is ready on node-3            PODS      the VIP follows it
+    a new pod is ready on node-3            none      the VIP stays on node-2
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 from crier.election.candidates import ServiceOptions, find_nodes_allowed_by_endpoints
 from crier.election.move_causes import MoveCause
-from crier.election.ranking import TEST_RESULTS, ClusterFacts, Doubt, RankedNode, Reason, VipFacts, rank_nodes
+from crier.election.ranking import ClusterFacts, Doubt, RankedNode, Reason, VipFacts, rank_nodes
 from crier.election.sessions import has_affinity, has_sessions
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
@@ -147,11 +147,6 @@ class Move(NamedTuple):
         )
         return list(rank_nodes(vip, cluster))
 
-    def may_go_to(self, target: RankedNode, doubts: Iterable[Doubt]) -> bool:
-        """Return whether the move may be tested and made.  Only an urgent one goes on in spite of a doubt."""
-        is_doubtful = target.severity > 0 or any(each.reason in TEST_RESULTS for each in doubts)
-        return target.name in self.targets and (self.reason.is_urgent or not is_doubtful)
-
 
 def find_preferred_nodes(
     tiers: Sequence[frozenset[str]], cluster: ClusterFacts, doubts: Iterable[Doubt] = (), owner: str = ""
@@ -219,8 +214,7 @@ def _add_targets(
         *(Doubt(name, Reason.CORDONED) for name in candidates if nodes[name].leaving),
         *(Doubt(name, Reason.POD_TERMINATING) for name in candidates - with_pods),
     )
-    wanted = candidates & move.ready_nodes if move.reason is MoveCause.PODS else candidates
-    targets = wanted.difference(doubt.name for doubt in doubts)
+    targets = candidates.difference(doubt.name for doubt in doubts)
     return move._replace(targets=targets, candidates=candidates, doubts=doubts)
 
 
@@ -232,10 +226,7 @@ def _find_planned_reason(node: Node, ready_nodes: Collection[str], *, is_local: 
         return None  # a terminating pod is the last resort
     if node.cordoned:
         return MoveCause.CORDON
-    if is_local and not has_ready_pod:
-        return MoveCause.TERMINATING_POD
-    # An endpoint outside the cluster has the node "".
-    return MoveCause.PODS if len(ready_nodes) == 1 and "" not in ready_nodes else None
+    return MoveCause.TERMINATING_POD if is_local and not has_ready_pod else None
 
 
 def keep_suitable_nodes(nodes: frozenset[str], group: Sequence[GroupMember], now: float) -> frozenset[str]:

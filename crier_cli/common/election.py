@@ -6,7 +6,7 @@ changed cluster, to predict what would move.
 
 The result for one Service is a `ServiceDecision`.  For example, it has the candidates node-2, node-1 and
 node-3, and the `tiers` (2, 1): the L2Advertisement prefers the first two.  Crier's controller chooses among
-these, and later moves the VIPs if all their pods are elsewhere, or if their node is cordoned.  Such a move is
+these, and later moves the VIPs if their node is cordoned, or if their local pods terminate.  Such a move is
 *due*.  Without tiers, a hash elects the owner, as in MetalLB.  Without candidates, the `objection` says why.
 The decision's `network_id` identifies the interfaces on which the VIPs are announced, such as one VLAN.
 """
@@ -60,9 +60,7 @@ ANY_NODE: Final = ""
 
 
 class DueMove(NamedTuple):
-    """A move that should happen: to the node with all ready pods, off a cordoned node, or off a node whose
-    local pods are terminating.
-    """
+    """A move that should happen: off a cordoned node, or off a node whose local pods are terminating."""
 
     move: Move
     target: RankedNode | None = None
@@ -153,7 +151,7 @@ class Election:
         facts, doubts = self._list_move_facts(group, owner, vip_counts)
         failed = self.cluster.list_failed_targets((each.service for each in group), owner)
         for each in move.rank(facts, doubts):
-            if move.may_go_to(each, doubts) and all(doubt.name != each.name for doubt in failed):
+            if each.name in move.targets and all(doubt.name != each.name for doubt in failed):
                 return DueMove(move, each)
         # A move off a cordoned node may go anywhere.  The other moves go to the nodes with ready pods.
         wanted = self.view.nodes.keys() if move.reason is MoveCause.CORDON else move.ready_nodes
@@ -161,7 +159,7 @@ class Election:
         refusals = {
             node: self._explain_refusal(group, move, node, worst) for node in sorted(wanted - {owner})
         }
-        return DueMove(move, why_not=_join_refusals(move, refusals))
+        return DueMove(move, why_not=_join_refusals(refusals))
 
     def rank_drain_targets(
         self, decision: ServiceDecision, drained: str, vip_counts: Mapping[str, int]
@@ -222,9 +220,7 @@ class Election:
             return describe_reason(doubt.reason, doubt.until)
         if node not in move.candidates:
             return "preferredNodeSelectors gives it another weight"
-        if not self.speakers.is_reachable(node):
-            return Serving.NO_SPEAKER.value
-        return "the addresses wait, because they have lately failed their tests on a node"
+        return Serving.NO_SPEAKER.value
 
     def _find_group(self, decision: ServiceDecision) -> set[str]:
         """Return the Services that share addresses with this one, including itself."""
@@ -268,11 +264,8 @@ def _explain_affinity(move: Move, owner: str) -> str:
     )
 
 
-def _join_refusals(move: Move, refusals: Mapping[str, str]) -> str:
+def _join_refusals(refusals: Mapping[str, str]) -> str:
     """Return why a move has no target, from the reason of each node."""
-    if move.reason is MoveCause.PODS:  # the only target is the node with all ready pods
-        (why,) = refusals.values()
-        return why
     listed = short_list(f"{node}: {why}" for node, why in refusals.items())
     return f"no other node can take over ({listed})" if listed else "there is no other node"
 

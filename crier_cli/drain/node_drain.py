@@ -187,7 +187,7 @@ class NodeDrain:
 
         await self._place(group, target)
         await steps.update_drain_mark(self._command, self._node, add)
-        await self._place(group, target)  # before the mark, the controller may have returned it to its pods
+        await self._place(group, target)  # before the mark, the controller may have moved it back
 
     async def _take_back(self, group: AddressGroup) -> None:
         """Undo `_hand_over`, and wait until this node has the group again."""

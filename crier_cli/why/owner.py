@@ -42,8 +42,6 @@ class OwnerExplainer:
         if not self._decision.candidates or not self._owner:
             return
         yield from check_node_annotation(self._cluster, self._service)
-        # A move is due if all ready pods are on another node, the owner is cordoned, or its local pods are
-        # terminating.
         due = self._election.find_due_move(
             self._decision, self._owner, Counter(self._election.owners.values())
         )
@@ -111,11 +109,11 @@ class OwnerExplainer:
         if due.target is None:
             return f"{reason}, but {due.why_not}"
         target = due.target.name
-        verb = "follow" if due.move.reason is MoveCause.PODS else f"move to {target}"
         if due.move.needs_idle_vip:
             harm = "a move would break the sessions that use its port range"
-            return f"{reason}, but {harm}, so the addresses {verb} only when they are idle"
-        text = f"{reason}, and the addresses {verb} as soon as that resets nothing and a test passes"
+            return f"{reason}, but {harm}, so the addresses move to {target} only when they are idle"
+        text = f"{reason}, and the addresses move to {target}"
+        text += " as soon as that resets nothing and a test passes"
         if nodes := short_list(filter(self._lacks_persistence, (self._owner, target))):
             text += f": without connection persistence on {nodes}, that is when no connection is open"
             text += " (`crier rebalance` does not wait)"
@@ -146,8 +144,6 @@ def list_past_moves(cluster: ClusterState, service: Service, owner: str) -> tupl
 
 
 def _describe_move_reason(move: Move) -> str:
-    if move.reason is MoveCause.PODS:
-        return f"all ready pods are on {short_list(move.ready_nodes)}"
     if move.reason is MoveCause.CORDON:
         return "the node is cordoned"
     return f"its pods are terminating, and a ready one runs on {short_list(sorted(move.ready_nodes))}"

@@ -45,7 +45,6 @@ async def lose_one_way(stage: Stage) -> None:
     """Drop all frames from the VIP's owner to another node, which gets the Service's only pod."""
     owner = await stage.owner("web")
     pod_node = next(name for name in stage.lan.nodes if name != owner)
-    stage.cluster.kubelet.pin("web", owner)  # otherwise the VIP would follow the pod
     serve_on("web", pod_node)(stage)
     drop_frames(f'iifname "{owner}" oifname "{pod_node}"')(stage)
 

@@ -10,8 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from allocator.addresses import reconcile
-from allocator.placement.endpoint_index import SliceSummary
-from crier.election.pod_nodes import PodNodes
+from allocator.placement.endpoint_index import PodNodes, SliceSummary
 from crier.kube import resources, watch
 from crier.kube.errors import AlreadyExists
 from crier.kube.model.endpoints import EndpointSlice
@@ -110,11 +109,7 @@ OPTIONAL = {"nodeName": st.sampled_from(["a", "b", "c", None]), "conditions": st
 def test_the_controllers_short_decoding_finds_the_same_nodes_as_the_whole_one(endpoints) -> None:
     metadata = {"namespace": "a", "name": "web-1", "labels": {"kubernetes.io/service-name": "web"}}
     data = json.dumps({"metadata": metadata, "endpoints": endpoints}).encode()
-    assert SliceSummary.decode(data) == ("a/web", PodNodes.of([EndpointSlice.decode(data)]))
-
-
-def test_the_summary_of_a_slice_reads_only_until_two_nodes_have_ready_pods() -> None:
-    pods = iter([("a", False), ("b", True), ("b", True), ("c", True), ("d", True)])
-    summary = PodNodes.of_pods(pods)
-    assert (summary.ready_node, summary.only_node, summary.has_replicas) == ("", "", True)
-    assert list(pods) == [("d", True)]
+    pods = (
+        (each.node_name, each.ready) for each in EndpointSlice.decode(data).endpoints if not each.terminating
+    )
+    assert SliceSummary.decode(data) == ("a/web", PodNodes.of(pods))

@@ -174,16 +174,12 @@ def test_the_node_to_drain_is_not_said_to_have_a_label(drains: dict[str, str]) -
     assert shift.why.startswith("iris1: it is the node to drain; iris2: externalTrafficPolicy is Local")
 
 
-def test_an_address_later_follows_the_pods_that_remain() -> None:
+def test_an_address_does_not_follow_the_pods_that_remain() -> None:
     state = cluster(placed={"web": "iris1"})
     (shift,) = simulate(state, "fail", "iris1").shifts
-    assert shift.later == ""  # the new node has a pod
     survivor = next(name for name in NODES if name not in ("iris1", shift.after))
     state = replace(state, slices=(slice_of("web", endpoint("iris1"), endpoint(survivor)),))
-    assert simulate(state, "fail", "iris1").shifts == (replace(shift, later=survivor),)
-    with_its_pod = replace(state, slices=(slice_of("web", endpoint("iris1")),))  # the only pod is on iris1
-    (drained,) = simulate(with_its_pod, "drain", "iris1").shifts
-    assert (drained.outcome, drained.later) == ("moves", ""), "a drain wins"
+    assert simulate(state, "fail", "iris1").shifts == (replace(shift, later=""),)
 
 
 def test_an_address_does_not_end_on_a_cordoned_or_avoided_node() -> None:

@@ -1,7 +1,7 @@
 """Reports nodes to which a VIP does not move, because the Service would fail there.
 
-Say the controller wants to move a working VIP from node-1 to node-2, where its pods are.  Two safeguards can
-stop that:
+Say the controller wants to move a working VIP from the cordoned node-1 to node-2.  Two safeguards can stop
+that:
 
 - Before the move, the speaker on node-1 sends test SYNs through node-2.  If they fail, it lists node-2 in
   `failed_targets` of the Service's ServiceL2Status.

@@ -1,9 +1,8 @@
 """Finds the VIPs that should leave this node, and chooses the node that gets each.  Does no I/O.
 
-A VIP should leave if this node is cordoned, if it needs a local pod and that terminates, or if all its ready
-pods are on one other node (`find_move`).  The controller moves such a VIP only if its speaker reports the
-*handover* as *safe*.  That takes two things.  The target must have done as well as this node in a test;
-only an urgent move may go on if the test gives no evidence.  And the move must reset no connection:
+A VIP should leave if this node is cordoned, or if it needs a local pod and that terminates (`find_move`).
+The controller moves such a VIP only if its speaker reports the *handover* as *safe*.  That takes two things.
+The target must have done no worse than this node in a test.  And the move must reset no connection:
 
 - The target's BPF program would forward the open connections back to this node (connection persistence).
   That is not enough for a Service with a port range.
@@ -18,7 +17,7 @@ that share an address form a *group*, and move together.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import partial
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
@@ -93,9 +92,9 @@ class _WaitingGroup(NamedTuple):
     def services(self) -> Group:
         return tuple(each.service.key for each in self.announced)
 
-    def list_handovers(self, ranked: Iterable[RankedNode], doubts: Collection[Doubt]) -> list[Handover]:
+    def list_handovers(self, ranked: Iterable[RankedNode]) -> list[Handover]:
         """Return a handover to each of the ranked nodes to which the group may move."""
-        targets = (each.name for each in ranked if self.move.may_go_to(each, doubts))
+        targets = (each.name for each in ranked if each.name in self.move.targets)
         return [Handover(self.services, self.addresses, target) for target in targets]
 
     def needs_idle(self, handover: Handover, persistent_peers: Container[str]) -> bool:
@@ -121,9 +120,6 @@ class _TestResult(NamedTuple):
         if ready_nodes == self.ready_nodes or self.verdict is Verdict.PASSED:
             return self._replace(ready_nodes=ready_nodes)
         return _TestResult(failures=self.failures if self.keeps_failing else 0, ready_nodes=ready_nodes)
-
-    def allows(self, reason: MoveCause) -> bool:
-        return self.verdict is Verdict.PASSED or (self.verdict is Verdict.UNTESTED and reason.is_urgent)
 
 
 class _IdlePeriod(NamedTuple):
@@ -283,7 +279,7 @@ class SafeHandovers:
             doubts = self._list_doubts(group.addresses)
             rank = partial(group.move.rank, facts, tested_nodes=tested_nodes[group.services])
             ranked = rank(doubts)
-            options = group.list_handovers(ranked, doubts)
+            options = group.list_handovers(ranked)
             # The controller never moves a Service whose node a user has chosen, so that needs no test.
             if not group.is_pinned:
                 self._add_tests(review, options[:MAX_TESTED_NODES], earlier, group.move, now)
@@ -339,7 +335,7 @@ class SafeHandovers:
                 review.to_test.append(handover)
             if result.keeps_failing:
                 review.failed.append(handover)
-            elif move.reason in PLANNED_CAUSES and result.allows(move.reason):
+            elif move.reason in PLANNED_CAUSES and result.verdict in (Verdict.PASSED, Verdict.UNTESTED):
                 review.passed[handover] = move.reason
             if not self._is_skipped(handover):
                 return

@@ -69,12 +69,11 @@ def test_without_a_plausible_time_the_controller_uses_its_own(world: World, at: 
 
 @pytest.mark.parametrize("owner", ["node-2", "node-1"])
 def test_a_planned_move_stays_in_the_history_only_if_the_speakers_make_it(world: World, owner: str) -> None:
-    world.set_pods("web", node_2="ready")
-    world.report_owner("web", "node-1", safe_to="node-2")
+    world.report_owner("web", "node-1", safe_to="node-2", move_reason="CORDON")
     world.run_pass()
     world.report_owner("web", owner)
     world.wait(MOVE_TIMEOUT)
-    assert history(world) == ["node-1 node-2: all ready pods were on node-2"] * (owner == "node-2")
+    assert history(world) == ["node-1 node-2: node-1 was cordoned or shut down"] * (owner == "node-2")
 
 
 def test_a_users_move_is_recorded_once_it_has_happened(world: World) -> None:
@@ -147,7 +146,7 @@ def test_the_history_and_the_event_have_the_speakers_cause(world: World) -> None
     assert event.message.endswith('not on "node-1": power')
 
 
-@pytest.mark.parametrize("reason", ["CORDON", "TERMINATING_POD", "PODS"])
+@pytest.mark.parametrize("reason", ["CORDON", "TERMINATING_POD"])
 def test_the_controller_stores_the_cause_of_its_own_move(world: World, reason: str) -> None:
     world.set_pods("web", node_2="ready")
     world.report_owner("web", "node-1", safe_to="node-2", move_reason=reason)

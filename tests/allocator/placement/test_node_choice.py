@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 import trio
 
-from allocator.placement.move_timing import STARTUP_DELAY
 from crier.election.node_order import sort_by_metallb_hash
 from crier.election.ranking import Reason
 from crier.kube import resources
@@ -70,12 +69,11 @@ def test_a_stale_report_or_one_about_another_network_does_not_count(why_not) -> 
 
 @pytest.mark.parametrize("network_id", [None, 0])
 @pytest.mark.parametrize("pod_node", "abc")
-def test_an_unused_vip_follows_its_pod_into_a_lower_tier_but_not_to_a_doubt(pod_node, network_id) -> None:
+def test_an_unused_vip_goes_to_its_pod_in_a_lower_tier_but_not_to_a_doubt(pod_node, network_id) -> None:
     world = make_world(network_id=network_id)
     first = world.allocate("web", VIP)
     world.set_pods("web", **{pod_node: "unready"})
     world.run_pass()
-    world.wait(STARTUP_DELAY)
     assert world.node_of("web") == (first if pod_node == "a" else pod_node)
 
 

@@ -27,11 +27,10 @@ from allocator.placement.displaced import (
     SETTLE_DELAY,
     TAINT_DELAY,
 )
-from allocator.placement.endpoint_index import EndpointIndex, SliceSummary
+from allocator.placement.endpoint_index import EndpointIndex, PodNodes, SliceSummary
 from allocator.placement.placement import Placement
 from crier.election.candidates import ServiceOptions
 from crier.election.node_order import sort_by_metallb_hash
-from crier.election.pod_nodes import PodNodes
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.scheduling import Taint
 from crier.kube.model.states import ConfigurationState

@@ -1,9 +1,7 @@
 """Tests that a VIP leaves a cordoned node or a terminating pod at once, and leaves a node that fails.
 
-Normally a VIP follows its ready pods only if all are on one node: at once, or after
-`REPLICAS_DELAY` if it has several pods.  After a move among replicas, the *hold-down* raises this to
-`HOLD_DOWN_DELAY`.  An urgent move waits only until the owner reports that it is safe.  If clients get no
-reply afterwards, the VIP goes back, and avoids the failed node.
+Such a move waits only until the owner reports that it is safe.  If clients get no reply afterwards, the VIP
+goes back, and avoids the failed node.
 
 `World` runs the controller's placement for node-1 to node-5; the tests play the speakers.  `node_of` reads a
 Service's annotation `crier.dev/node`.  `wait(seconds)` and `run_pass` let the controller write at most
@@ -18,7 +16,6 @@ import pytest
 
 from allocator.placement.displaced import CORDON_DELAY
 from allocator.placement.failed_moves import FIRST_AVOIDANCE, MAX_AVOIDANCE
-from allocator.placement.move_timing import HOLD_DOWN_DELAY, REPLICAS_DELAY
 from tests.allocator.footprint import count_references
 from tests.allocator.placement.world import NODES, World, world_with_web_on_node_1
 from tests.speaker.controlplane.builders import cordoned, node
@@ -93,22 +90,6 @@ def test_a_vip_does_not_leave_for_another_cordoned_node_or_against_a_user_s_choi
     assert world.node_of("web") == "node-1"
 
 
-def test_a_hold_down_does_not_delay_a_move_from_a_cordoned_node_and_is_not_caused_by_one(world) -> None:
-    world.set_pods("web", node_1="unready", node_2="ready")
-    cordon(world, "node-1")
-    assert report(world, "node-1", safe_to="node-2") == "node-2"
-    world.set_pods("web", node_2="unready", node_3="ready")
-    report(world, "node-2", safe_to="node-3")
-    world.wait(REPLICAS_DELAY)  # no hold-down yet; this move starts one
-    assert world.node_of("web") == "node-3"
-    world.set_pods("web", node_3="unready", node_4="ready")
-    report(world, "node-3", safe_to="node-4")
-    world.wait(HOLD_DOWN_DELAY / 2)
-    assert world.node_of("web") == "node-3"
-    cordon(world, "node-3")
-    assert world.node_of("web") == "node-4"
-
-
 def test_a_vip_that_fails_over_to_a_cordoned_node_moves_on(world) -> None:
     world.set_pods("web", node_3="ready", node_4="ready")
     cordon(world, "node-2")
@@ -126,9 +107,9 @@ def test_only_a_local_vip_leaves_a_terminating_pod(local: bool, expected: str) -
 
 
 def fail_on_node_2(world: World) -> float:
-    """Let the VIP follow its pod to node-2, and fail there.  Return the seconds until it moved."""
+    """Let the VIP move to node-2, and fail there.  Return the seconds until it moved."""
     started_at = world.now
-    report(world, "node-1", safe_to="node-2")
+    report(world, "node-1", safe_to="node-2", move_reason="CORDON")
     while world.node_of("web") == "node-1":
         world.wait(world.placement.next_at - world.now)
     # Unanswered clients undo a move only if the former node has served them.
@@ -138,7 +119,6 @@ def fail_on_node_2(world: World) -> float:
 
 
 def test_a_failed_move_is_undone_and_tried_ever_more_rarely(world) -> None:
-    world.set_pods("web", node_2="ready")
     waits = [fail_on_node_2(world) for _ in range(11)]
     # The Service avoids node-2 for 10 minutes, and twice as long after each failure, up to a day.
     assert waits[:4] == [0, FIRST_AVOIDANCE, 2 * FIRST_AVOIDANCE, 4 * FIRST_AVOIDANCE]
@@ -147,7 +127,6 @@ def test_a_failed_move_is_undone_and_tried_ever_more_rarely(world) -> None:
 
 
 def test_a_vip_does_not_bounce_between_two_nodes_that_both_seem_to_fail(world) -> None:
-    world.set_pods("web", node_2="ready")
     fail_on_node_2(world)
     assert report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-2") == "node-1"
     cordon(world, "node-1")
@@ -215,7 +194,7 @@ def test_a_deleted_service_leaves_nothing_behind(state: str) -> None:
         elif state != "unplaced":
             world.run_pass()
             world.set_pods(name, **{state: "unready"})
-        world.wait(HOLD_DOWN_DELAY, limit=0)  # moves become due, but are not written
+        world.wait(600.0, limit=0)  # moves become due, but are not written
         world.delete(name)
         world.report_owner(name)
         world.placement.read_slices([f"default/{name}"], {})

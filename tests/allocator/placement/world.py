@@ -8,11 +8,10 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from allocator.addresses.status_write import StatusWrite
-from allocator.placement.endpoint_index import SliceSummary
+from allocator.placement.endpoint_index import PodNodes, SliceSummary
 from allocator.placement.placement import Placement
 from allocator.steps import run_at_once
 from crier.election.candidates import ServiceOptions
-from crier.election.pod_nodes import PodNodes
 from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.annotations import (
     ALLOCATED_FROM,
@@ -20,7 +19,6 @@ from crier.kube.model.annotations import (
     CHOSEN_NODE_ANNOTATION,
     NODE_ANNOTATION,
 )
-from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.pool import read_pools
 from crier.kube.model.service import Service
@@ -140,13 +138,8 @@ class World:
     def set_pods(self, name: str, **states: str) -> None:
         """Replace the Service's pods: `node_1="ready"`, or "unready" or "terminating"."""
         key = f"default/{name}"
-        endpoints = tuple(
-            Endpoint((), on.replace("_", "-"), ready=state == "ready", terminating=state == "terminating")
-            for on, state in states.items()
-        )
-        pods = PodNodes.of(
-            [EndpointSlice(namespace="default", name=name, service_key=key, endpoints=endpoints)]
-        )
+        running = {on.replace("_", "-"): state for on, state in states.items() if state != "terminating"}
+        pods = PodNodes.of((on, state == "ready") for on, state in running.items())
         self.placement.read_slices([key], {key: SliceSummary(key, pods)})
 
     def node_of(self, name: str) -> str:

@@ -18,7 +18,6 @@ from hypothesis import strategies as st
 from crier.election.candidates import find_usable_endpoint_nodes
 from crier.election.cluster_state import ObjectsByService, group_by_service
 from crier.election.own_addresses import without_foreign_addresses
-from crier.election.pod_nodes import PodNodes
 from crier.election.reasons import ServedByNode, UsedByNode, find_pool_or_obstacle, pools_offer_node_addresses
 from crier.election.shared_addresses import SharedAddresses
 from crier.election.unready_senders import UnreadySenders
@@ -85,24 +84,7 @@ def test_a_deleted_service_leaves_nothing_in_the_indexes() -> None:
     assert len(pickle.dumps((slices, shared))) == empty_size
 
 
-READY_A, READY_B, STARTING_B = endpoint("a"), endpoint("b"), endpoint("b", ready=False)
-PODS = {
-    # The pods of each EndpointSlice; the one node of all ready pods, or ""; the same, but counting starting
-    # pods; and whether several pods do not terminate.
-    "one pod": ([[READY_A]], "a", "a", False),
-    "a pod that starts is expected to become ready": ([[STARTING_B]], "", "b", False),
-    "a pod starts beside a ready one": ([[READY_A, STARTING_B]], "a", "", True),
-    "a terminating pod does not count": ([[READY_A, endpoint("b", terminating=True)]], "a", "a", False),
-    "two slices on two nodes": ([[READY_A], [READY_B]], "", "", True),
-    "one pod in the slices of both IP versions": ([[READY_A], [READY_A]], "a", "a", False),
-    "two pods on one node, in both slices": ([[READY_A, READY_A]] * 2, "a", "a", True),
-}
-
-
-@pytest.mark.parametrize(("slices", "ready", "expected", "has_replicas"), PODS.values(), ids=PODS)
-def test_a_service_has_a_pod_node_only_if_all_pods_are_there(slices, ready, expected, has_replicas) -> None:
-    pods = PodNodes.of(slice_of("web", *each) for each in slices)
-    assert (pods.ready_node, pods.only_node, pods.has_replicas) == (ready, expected, has_replicas)
+READY_B, STARTING_B = endpoint("b"), endpoint("b", ready=False)
 
 
 def test_a_service_with_egress_gets_an_endpoint_without_a_node_only_while_no_pod_serves() -> None:

@@ -2,10 +2,9 @@
 
 A string of letters is a list of nodes.  So `(pods_on("ab"), "a", (CORDON, "bdc"))` reads: with ready pods on
 a and b, and a cordoned, the VIP leaves because of the cordon; b is the best target, then d, then c.  "" means
-that no node can take the VIP, and None that it has no reason to leave.  The reason `PODS` means that all
-ready pods are on one other node.  Targets are ordered by ready pods, then by fewer VIPs, and are never
-cordoned.  `preferred` has the nodes that the L2Advertisement prefers, and `local` is externalTrafficPolicy
-Local.
+that no node can take the VIP, and None that it has no reason to leave.  Targets are ordered by ready pods,
+then by fewer VIPs, and are never cordoned.  `preferred` has the nodes that the L2Advertisement prefers, and
+`local` is externalTrafficPolicy Local.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided, parse_av
 from crier.kube.model.node import Node
 from tests.speaker.controlplane.builders import cordoned, endpoint, node, service, slice_of
 
-CORDON, TERMINATING_POD, PODS = MoveCause.CORDON, MoveCause.TERMINATING_POD, MoveCause.PODS
+CORDON, TERMINATING_POD = MoveCause.CORDON, MoveCause.TERMINATING_POD
 
 
 def pods_on(
@@ -58,8 +57,7 @@ def move(*group: GroupMember, cordon: str = "", now: float = 0.0) -> tuple[MoveC
         (pods_on("a"), "", None),
         (pods_on("bc"), "", None),
         (pods_on("", terminating="a"), "", None),
-        (pods_on("b"), "", (PODS, "b")),
-        (pods_on("b"), "b", (PODS, "")),
+        (pods_on("b"), "", None),  # it does not follow its pods
         (pods_on("aa"), "a", None),  # it stays with all its pods
         (pods_on("", terminating="a"), "a", (CORDON, "dcb")),
         (pods_on("ab"), "a", (CORDON, "bdc")),
@@ -100,7 +98,8 @@ def test_a_service_that_no_node_announces_needs_no_pod_on_the_target() -> None:
 
 def test_a_terminating_pod_draws_no_vip_even_if_it_is_published_as_ready() -> None:
     """It is with `publishNotReadyAddresses`."""
-    assert move(pods_on("")._replace(slices=[slice_of("web", endpoint("b", terminating=True))])) is None
+    pods = pods_on("")._replace(slices=[slice_of("web", endpoint("b", terminating=True))])
+    assert move(pods, cordon="a") == (CORDON, "dcb")
 
 
 def test_a_vip_on_a_deleted_node_fails_over_instead_of_moving() -> None:
@@ -164,7 +163,7 @@ def test_a_node_that_says_that_it_is_going_counts_as_cordoned(fields, is_cordone
 def test_a_node_on_which_the_service_has_failed_is_no_target_for_a_time() -> None:
     avoided = {AVOIDED_NODES_ANNOTATION: format_avoided([AvoidedNode("b", until=600.0, failures=1)])}
     pods = pods_on("b")._replace(service=replace(service(), annotations=avoided))
-    assert [move(pods, now=599.0), move(pods, now=600.0)] == [(PODS, ""), (PODS, "b")]
+    assert [move(pods, cordon="a", now=now) for now in (599.0, 600.0)] == [(CORDON, "dc"), (CORDON, "bdc")]
 
 
 def test_the_list_of_avoided_nodes_is_bounded_and_survives_a_user_s_edit() -> None:

@@ -1,7 +1,7 @@
 """Tests what `crier why` says about a VIP that should leave its node.
 
 The VIP of `web` is on iris1, one of three nodes; `endpoint(node)` is a pod.  A VIP leaves a cordoned node,
-preferably for one with a ready pod, and it follows its pods if all are on one other node.  `CASES` maps a
+preferably for one with a ready pod, and a terminating pod of a Local Service.  `CASES` maps a
 part of the expected text to the cluster, whose clock is in 2027.  Without `keeping`, connection persistence,
 a move waits until no connection is open.  `with_failed_tests` fails test connections through a node.
 """
@@ -14,7 +14,7 @@ import pytest
 
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import KeepingStatus, SpeakerMember
+from crier.inspect.speaker_documents import KeepingStatus
 from crier.kube.model.endpoints import Endpoint
 from crier.kube.model.move_history import PastMove
 from crier_cli.why.command import explain
@@ -38,25 +38,18 @@ def on_iris1(*pods: Endpoint, policy: str = "Cluster") -> ClusterState:
     return replace(state, services={web.key: web}, slices=(slice_of("web", *pods),))
 
 
-def with_flapping(state: ClusterState, node: str) -> ClusterState:
-    members = (SpeakerMember(name, reachable=True, flapping=name == node) for name in NODES)
-    return change_documents(state, members=tuple(members))
-
-
-ELSEWHERE, SPREAD = on_iris1(endpoint("iris2")), on_iris1(endpoint("iris1"), endpoint("iris3"))
+ELSEWHERE = on_iris1(TERMINATING, endpoint("iris2"), policy="Local")
+SPREAD = on_iris1(endpoint("iris1"), endpoint("iris3"))
 CASES = {
     "the node is cordoned, and the addresses move to iris3 as soon as": cordon(SPREAD, "iris1"),
     "move to iris2 as soon as": with_failed_tests(cordon(SPREAD, "iris1"), "iris3"),
     "but no other node can take over (iris2: it is cordoned, not ready": cordon(SPREAD, *NODES),
     "but the addresses stay until its pods terminate": cordon(on_iris1(endpoint("iris1")), "iris1"),
     "stay until a pod is ready elsewhere": cordon(on_iris1(TERMINATING, policy="Local"), "iris1"),
-    "its pods are terminating, and a ready one runs on iris2": on_iris1(
-        TERMINATING, endpoint("iris2"), policy="Local"
-    ),
-    "on iris2, but it is cordoned": cordon(ELSEWHERE, "iris2"),
-    "on iris2, but it keeps failing": with_flapping(ELSEWHERE, "iris2"),
-    "on iris2, but test connections through it fail": with_failed_tests(ELSEWHERE, "iris2"),
-    "on iris2, but a move there was undone, so the Service avoids it (until 2027-": with_avoided_node(
+    "its pods are terminating, and a ready one runs on iris2": ELSEWHERE,
+    "(iris2: it is cordoned": cordon(ELSEWHERE, "iris2"),
+    "(iris2: test connections through it fail": with_failed_tests(ELSEWHERE, "iris2"),
+    "(iris2: a move there was undone, so the Service avoids it (until 2027-": with_avoided_node(
         ELSEWHERE, "iris2"
     ),
     "without connection persistence on iris1, iris2": change_documents(ELSEWHERE, keeping=KeepingStatus()),

@@ -18,9 +18,8 @@ import msgspec
 import pytest
 import trio
 
-from allocator.placement.endpoint_index import SliceSummary
+from allocator.placement.endpoint_index import PodNodes, SliceSummary
 from crier.election.candidates import ServiceOptions
-from crier.election.pod_nodes import PodNodes
 from crier.inspect.lan_document import LanConnection
 from crier.kube.model.states import ServiceL2Status
 from crier.ops.clock import unix_time
@@ -234,7 +233,7 @@ class ServingWorld(World):
         nodes = [cordoned(name) if name in self.cordoned else node(name) for name in NODES]
         slices = [slice_of(name, *map(_make_endpoint, pods)) for name, pods in self.pods.items()]
         self.set_nodes(*nodes)
-        summaries = {each.service_key: SliceSummary(each.service_key, PodNodes.of([each])) for each in slices}
+        summaries = {each.service_key: _summarize(each) for each in slices}
         self.placement.read_slices(summaries, summaries)
         cluster = view(self.services.values(), slices, nodes, _CONFIGURATION)
         plan = self._planner.plan(cluster)
@@ -261,6 +260,11 @@ class ServingWorld(World):
                 self._annotations.pop(status, None)
                 self.report_owner(name, self.owner)
         return announced
+
+
+def _summarize(part):
+    pods = ((each.node_name, each.ready) for each in part.endpoints if not each.terminating)
+    return SliceSummary(part.service_key, PodNodes.of(pods))
 
 
 def _make_endpoint(pod: Pod):

@@ -147,13 +147,12 @@ async def record(seed: int, *, planned_moves: bool) -> list[Moment]:
 def observe(world: ServingWorld, success: dict[tuple[int, str], float]) -> Moment:
     served = world.speakers[world.owner].served if world.owner else ()
     avoided = {each.name for each in world.services["default/web"].avoided_nodes}
-    is_urgent = world.is_local or world.owner in world.cordoned
     return Moment(
         world.owner,
         success,
         known_clients={client for client, _ in served},
         blamed=set() if world.is_local else avoided - world.faults.keys(),  # with Local, its pods count, too
-        is_offered=is_urgent and any(each.safe_handover_to for each in world.statuses.values()),
+        is_offered=any(each.safe_handover_to for each in world.statuses.values()),
     )
 
 

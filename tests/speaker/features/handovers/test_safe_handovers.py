@@ -51,15 +51,10 @@ class NodeA:
     """The speaker of node a, on which the controller has placed all Services."""
 
     def __init__(self) -> None:
-        self.handovers, self.now = (
-            SafeHandovers(
-                "a", list_doubts=lambda _: [Doubt(name, Reason.RECOVERING) for name in self.failed]
-            ),
-            1000.0,
-        )
+        self.handovers, self.now = SafeHandovers("a"), 1000.0
         self.view = ClusterView({}, {}, {name: node(name) for name in "abcd"}, CONFIGURATION)
         self.reachable, self.persistent_peers = "abcd", "bcd"
-        self.flapping = self.failed = ""
+        self.flapping = ""
 
     def change(self, **fields) -> None:
         self.view = replace(self.view, **fields)
@@ -107,41 +102,28 @@ def targets(handovers: Iterable[Handover]) -> str:
     return "".join(each.target for each in handovers)
 
 
-def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
+def test_a_handover_is_offered_only_for_a_reason_and_after_a_test(a: NodeA) -> None:
     a.put_service(ready="bb")
+    assert not any(a.review()), "a VIP does not follow its pods"
+    a.cordon()
     assert (a.review().passed, a.review().to_test) == ({}, [TO_B])
-    assert a.run_tests().passed == {TO_B: MoveCause.PODS}
+    assert a.run_tests().passed == {TO_B: MoveCause.CORDON}
 
 
 @pytest.mark.parametrize(
     "obstacle",
     [
-        lambda a: a.put_service(ready="a"),
-        lambda a: a.put_service(ready="bc"),
-        lambda a: a.put_service(ready="b", is_pinned_by_user=True),
+        lambda a: a.put_service(ready="ab", local=True),
+        lambda a: a.put_service(ready="b", terminating="a", local=True, is_pinned_by_user=True),
         lambda a: setattr(a, "reachable", "ac"),
-        lambda a: setattr(a, "flapping", "b"),
-        lambda a: setattr(a, "failed", "b"),
-        lambda a: setattr(a, "failed", "a"),
         lambda a: a.change(nodes={**a.view.nodes, "b": node("b", drain="*")}),
         lambda a: a.change(metallb_election=True),  # MetalLB's hash chooses the owner, so nothing can move
         lambda a: a.change(services={}),
     ],
-    ids=[
-        "pod here",
-        "replicas",
-        "pinned",
-        "dead",
-        "flapping",
-        "was ill",
-        "stays",
-        "drained",
-        "MetalLB",
-        "deleted",
-    ],
+    ids=["pod here", "pinned", "dead", "drained", "MetalLB", "deleted"],
 )
 def test_no_handover_is_offered_that_must_not_or_would_not_happen(a: NodeA, obstacle) -> None:
-    a.put_service(ready="b")
+    a.put_service(ready="b", terminating="a", local=True)
     obstacle(a)
     assert a.run_tests()[:3] == ({}, [], [])
 
@@ -240,11 +222,10 @@ def test_without_planned_moves_only_a_node_that_is_not_ready_names_successors(a:
     assert a.run_tests() == ({}, [], [], {VIP: "c"}, [])
 
 
-def test_without_evidence_only_an_urgent_move_happens_and_no_node_is_blamed(a: NodeA) -> None:
+def test_without_evidence_a_move_happens_and_no_node_is_blamed(a: NodeA) -> None:
     a.put_service(ready="b")
-    assert a.run_tests(seconds=100, others=Verdict.UNTESTED)[:3] == ({}, [], [])
     a.cordon()
-    assert targets(a.review().passed) == "b"
+    assert a.run_tests(seconds=100, others=Verdict.UNTESTED)[:3] == ({TO_B: MoveCause.CORDON}, [], [])
 
 
 def test_a_pod_that_stops_does_not_clear_a_node_that_kept_failing(a: NodeA) -> None:
@@ -339,7 +320,7 @@ def test_affinity_keeps_a_vip_on_a_cordoned_node_until_its_pod_goes(a: NodeA, lo
     assert targets(a.run_tests().passed) == "b"
 
 
-@pytest.mark.parametrize("cordon", ["", "a"])
+@pytest.mark.parametrize("cordon", ["a"])
 @pytest.mark.parametrize(
     ("ready", "families", "moves"), [("bb", 1, False), ("bc", 2, False), ("b", 1, True), ("bb", 2, True)]
 )
@@ -397,14 +378,15 @@ def test_a_port_range_lets_a_shared_vip_move_only_when_it_is_idle(a: NodeA, tcp,
     ports = (*(ServicePort("TCP", each) for each in tcp), *(ServicePort("UDP", each) for each in udp))
     a.put_service("mail", ready="b")
     a.put_service(ready="b", ports=ports, tcp_ports=tcp)
+    a.cordon()
     assert targets(a.run_tests().needs_idle) == "b" * needs_idle
-    a.persistent_peers = "c"
+    a.persistent_peers = ""
     assert targets(a.run_tests().needs_idle) == "b"
 
 
 def test_a_test_that_comes_before_kube_proxy_is_soon_repeated(a: NodeA) -> None:
-    a.put_service(ready="b")
-    assert not a.run_tests(seconds=0.2, others=Verdict.UNTESTED).passed
+    a.put_service(ready="b", terminating="a", local=True)
+    assert not a.run_tests(failing="b", seconds=0.2).passed
     assert a.run_tests(seconds=0.5).passed
 
 
