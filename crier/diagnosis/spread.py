@@ -80,7 +80,7 @@ def find_moves(
         members = [
             GroupMember(cluster.services[key], slices.get(key, ()), candidates) for key in group.services
         ]
-        if any(each.service.is_pinned_by_user or has_sessions(each.service, each.slices) for each in members):
+        if any(each.service.is_pinned_by_user or has_sessions(each.service) for each in members):
             continue
         move = find_move(owner, members, cluster.nodes, cluster.read_at)
         nodes = keep_suitable_nodes(choices.omit_doubtful(candidates, doubts), members, cluster.read_at)

@@ -88,7 +88,7 @@ def should_routers_avoid_node(
     needs_own_pod = find_nodes_allowed_by_endpoints(service, slices) is not None
     if needs_own_pod and pod_counts and node not in pod_counts:
         return True  # its pods are terminating
-    if node not in cordoned or has_sessions(service, slices):
+    if node not in cordoned or has_sessions(service):
         return False
     is_local = needs_own_pod or (service.prefers_same_node and node in pod_counts)
     return node in find_nodes_to_avoid(pod_counts, cordoned, is_local=is_local)
@@ -195,10 +195,10 @@ def find_move(
         return None
     # Sessions hold a VIP only while their pods stay.  Without a local pod, the owner loses the VIP anyway.
     can_stay = owner in ready_nodes or not local_members
-    staying = [member for member in group if can_stay and not member.is_evicted]
-    needs_idle_vip = any(member.service.range_ports for member in staying)
-    move = Move(reason, frozenset(), ready_nodes, needs_idle_vip=needs_idle_vip)
-    if not is_forced and any(has_affinity(member.service, member.slices) for member in staying):
+    staying = (member.service for member in group if can_stay and not member.is_evicted)
+    holding = list(filter(has_sessions, staying))
+    move = Move(reason, frozenset(), ready_nodes, needs_idle_vip=any(each.range_ports for each in holding))
+    if not is_forced and any(map(has_affinity, holding)):
         return move._replace(is_held_by_affinity=True)
     return _add_targets(move, owner, group, nodes, now)
 

@@ -7,20 +7,13 @@ server refuses such a data connection.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
-from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.service import Service
 
 
-def has_affinity(service: Service, slices: Iterable[EndpointSlice]) -> bool:
-    """Return whether ClientIP affinity ties each client to one of several ready pods."""
-    if service.session_affinity != "ClientIP":
-        return False
-    nodes = [pod.node_name for each in slices for pod in each.endpoints if pod.ready]
-    endpoints_per_pod = max(len(service.ip_families), 1)
-    return len(set(nodes)) > 1 or len(nodes) > endpoints_per_pod
+def has_affinity(service: Service) -> bool:
+    return service.session_affinity == "ClientIP"
 
 
-def has_sessions(service: Service, slices: Iterable[EndpointSlice]) -> bool:
-    return has_affinity(service, slices) or bool(service.range_ports)
+def has_sessions(service: Service) -> bool:
+    """Return whether a Service declares sessions.  Its pods do not matter: their number changes often."""
+    return has_affinity(service) or bool(service.range_ports)

@@ -224,7 +224,7 @@ class Cases:
             [(TcpPort(address, number), pods) for number in planned.service.tcp_ports[:MAX_PORTS]]
             for planned in services
             # With affinity, all SYNs through a node reach one pod, which may be the only broken one.
-            if is_testable(planned.service) and not has_affinity(planned.service, planned.slices)
+            if is_testable(planned.service) and not has_affinity(planned.service)
             for pods in [self._count_pods(planned)]
             for address in planned.addresses
         )

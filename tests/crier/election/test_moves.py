@@ -175,18 +175,15 @@ def test_the_list_of_avoided_nodes_is_bounded_and_survives_a_user_s_edit() -> No
     assert parse_avoided(edited) == (AvoidedNode("c", until=600.0, failures=99),)
 
 
-def with_affinity(member: GroupMember, **fields) -> GroupMember:
-    return member._replace(service=replace(member.service, session_affinity="ClientIP", **fields))
+def with_affinity(member: GroupMember) -> GroupMember:
+    return member._replace(service=replace(member.service, session_affinity="ClientIP"))
 
 
 @pytest.mark.parametrize(
     ("member", "is_forced", "is_held"),
     [
         (with_affinity(pods_on("bc")), False, True),
-        (with_affinity(pods_on("bb")), False, True),
-        (with_affinity(pods_on("b")), False, False),
-        (with_affinity(pods_on("bb"), ip_families=("IPv4", "IPv6")), False, False),  # one pod
-        (with_affinity(pods_on("bc"), ip_families=("IPv4", "IPv6")), False, True),
+        (with_affinity(pods_on("b")), False, True),  # its replica may be back in a moment
         (with_affinity(pods_on("bc")), True, False),
         (with_affinity(pods_on("bc"))._replace(is_evicted=True), False, False),
         (with_affinity(pods_on("abc", local=True)), False, True),

@@ -320,17 +320,11 @@ def test_affinity_keeps_a_vip_on_a_cordoned_node_until_its_pod_goes(a: NodeA, lo
     assert targets(a.run_tests().passed) == "b"
 
 
-@pytest.mark.parametrize("cordon", ["a"])
-@pytest.mark.parametrize(
-    ("ready", "families", "moves"), [("bb", 1, False), ("bc", 2, False), ("b", 1, True), ("bb", 2, True)]
-)
-def test_affinity_keeps_a_vip_without_local_pods_if_it_has_several(
-    a: NodeA, cordon, ready, families, moves
-) -> None:
-    for pods in ("a", ready):  # the pod on a has gone before the cordon
-        a.put_service(ready=pods, session_affinity="ClientIP", ip_families=("IPv4", "IPv6")[:families])
-    a.cordon(cordon)
-    assert bool(a.run_tests().passed) == moves
+def test_affinity_keeps_a_vip_whose_pod_has_left_the_node_before_the_cordon(a: NodeA) -> None:
+    for pods in "ab":
+        a.put_service(ready=pods, session_affinity="ClientIP")
+    a.cordon()
+    assert not a.run_tests().passed
 
 
 SESSIONS = {
