@@ -136,7 +136,7 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     owner_runs: bool
     """True if the owner's speaker can respond."""
     awaits_owner: bool = False
-    """True if the owner has all ready pods, and is in a hiccup.  No other node could serve meanwhile."""
+    """True if the owner is in a hiccup, and has all ready pods, or sessions that a move would break."""
     responder_runs: bool
     """True if the responder in the record is a peer, and can respond."""
     responder_runs_until: float = NEVER
@@ -344,6 +344,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     me, peers, network_id = election.me, election.peers, vip.entry.network_id
     owner_works = peers.can_get_packets(record.node, network_id)
     has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
+    is_worth_waiting = vip.entry.has_sessions or record.node == vip.entry.only_pod_node
     facts = Facts(
         me=me,
         has_joined=context.has_joined,
@@ -357,7 +358,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         needs_probes=context.is_untried(vip),
         owner_works=owner_works,
         owner_runs=peers.can_respond(record.node, network_id),
-        awaits_owner=record.node == vip.entry.only_pod_node and _may_return_soon(context, vip, record.node),
+        awaits_owner=is_worth_waiting and _may_return_soon(context, vip, record.node),
         responder_runs=has_other_responder and peers.can_respond(record.speaker, network_id),
     )
     if has_other_responder and now < vip.responder_heard_at + TURN_TIMEOUT:

@@ -1,4 +1,4 @@
-"""Tests that the node with all ready pods keeps its VIP in a *hiccup*: the first seconds of a silence.
+"""Tests that an owner with all ready pods or with sessions keeps its VIP in a *hiccup*, a short silence.
 
 A `Node` is one of the speakers a to d; strings have a letter for each node.  `settled_speaker(me)` knows that
 a owns the VIP, and `stand_in()` is b while it does proxy ARP for a.  `show` names the running speakers, and
@@ -7,11 +7,16 @@ the nodes that are `away`: only their speaker is down.  The VIP's network has th
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
+from crier.election.candidates import ServiceOptions
+from speaker.controlplane.l2.plan import plan
+from tests.speaker.controlplane import builders
 from tests.speaker.dataplane.ownership.one_speaker import STANDS_IN, STARTS, STOPS, settled_speaker, stand_in
 from tests.speaker.dataplane.ownership.views import show
-from tests.speaker.ownership_helpers import actions
+from tests.speaker.ownership_helpers import VIP, actions
 
 LINK_IS_DOWN = {"a": frozenset({0})}
 
@@ -22,8 +27,10 @@ def with_pods_on_a(node, candidates="abcd"):
 
 
 @pytest.mark.parametrize("start", [lambda: settled_speaker("b"), stand_in], ids=["candidate", "stand-in"])
-def test_a_peer_takes_the_vip_only_after_the_hiccup(start):
-    node = with_pods_on_a(start())
+@pytest.mark.parametrize("fields", [{"only_pod_node": "a"}, {"has_sessions": True}], ids=str)
+def test_a_peer_takes_the_vip_only_after_the_hiccup(start, fields):
+    node = start()
+    node.set_candidates("abcd", **fields)
     assert actions(show(node, "bd", in_hiccup={"a"}) + node.wait(2)) == []
     assert actions(show(node, "bd", down={"a"})) == [STARTS]
 
@@ -55,3 +62,21 @@ def test_an_owner_does_not_wait_for_its_link_if_the_vip_must_leave_anyway(reason
 
 def test_an_owner_is_not_awaited_if_another_node_has_a_ready_pod():
     assert actions(show(settled_speaker("b"), "bcd", in_hiccup={"a"})) == [STARTS]
+
+
+@pytest.mark.parametrize(
+    ("fields", "has_sessions"),
+    [({}, False), ({"session_affinity": "ClientIP"}, True), ({"tcp_ports": (21, 30000)}, True)],
+)
+@pytest.mark.parametrize("local", [False, True])
+def test_the_sessions_of_one_service_count_for_its_address_even_with_one_ready_pod(
+    fields, has_sessions, local
+):
+    services = builders.service("web", VIP, local=local), replace(builders.service("shop", VIP), **fields)
+    pods = builders.endpoint("a"), builders.endpoint("b", ready=False)
+    slices = [builders.slice_of(each.name, *pods) for each in services]
+    configuration = builders.configuration(
+        builders.ad_object(), pools=[builders.pool_object("lan", f"{VIP}/32")]
+    )
+    view = builders.view(services, slices, builders.nodes("a", "b"), configuration)
+    assert {vip.has_sessions for vip in plan(view, "a", ServiceOptions()).vips} == {has_sessions}
