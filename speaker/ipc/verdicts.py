@@ -25,7 +25,7 @@ class Outcome(IntEnum):
     FAILS = 1
     """The VIP fails through the node, and works through another one."""
     RECOVERED = 2
-    """The VIP works through the node again, but no preference may draw it back yet."""
+    """The VIP works through the node again, which is still a little doubtful for it."""
     SERVES = 3
     """The VIP works through the node, although the node's speaker has crashed."""
     MUST_LEAVE = 4
@@ -47,3 +47,6 @@ class NodeVerdict(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The node that should take the VIP from `node`; "" if the VIP should stay."""
     is_for_cordon: bool = True
     """For an order: False if the node may no longer have the VIP at all."""
+    blames_node: bool = False
+    """For a failure: True if no SYN has reached pods that work through another node.  No fault of the Service
+    explains that, so other VIPs avoid the node, too."""
