@@ -25,7 +25,6 @@ from typing import Final, NamedTuple, Protocol
 
 from crier.election.move_causes import MoveCause
 from crier.election.ranking import (
-    TEST_RESULTS,
     ClusterFacts,
     Doubt,
     RankedNode,
@@ -190,8 +189,8 @@ class _Election(NamedTuple):
         best = next((each for each in self.rank() if each.name in preferred), None)
         if best is None:
             return stays
-        # After failed tests, a preference could draw the VIP on to a node that nobody has tested.
-        holds = [each for each in self.vip.doubts if each.reason in (*TEST_RESULTS, Reason.MUST_LEAVE)]
+        # A node that has given the VIP up without the API server may have chosen a less preferred successor.
+        holds = [each for each in self.vip.doubts if each.reason == Reason.MUST_LEAVE]
         if obstacles := [best, *holds] if best.severity else holds:
             ends = [each.until for each in obstacles]
             return Choice(owner, Reason.WAITS, max(ends) if all(ends) else 0.0)

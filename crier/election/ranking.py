@@ -50,7 +50,6 @@ class Reason(StrEnum):
 
 DOUBTS: Final = tuple(Reason)[tuple(Reason).index(Reason.RECOVERING) :]
 TEST_RESULTS: Final = Reason.RECOVERING, Reason.FAILS_TESTS
-"""While a VIP has one of these doubts, neither a preference nor its pods draw it to another node."""
 _SEVERITIES: Final[Mapping[str, int]] = {reason: number for number, reason in enumerate(DOUBTS, 1)}
 
 

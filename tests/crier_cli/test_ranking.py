@@ -49,16 +49,23 @@ def test_the_mildest_doubt_wins(choose):
 
 
 @pytest.mark.parametrize(
-    "fields",
+    ("fields", "node"),
     [
-        {"members": tuple(SpeakerMember(name, reachable=True, flapping=name == "iris3") for name in NODES)},
-        {"failed_tests": (FailedTest("iris3", ("10.20.30.99",)),)},
+        (
+            {
+                "members": tuple(
+                    SpeakerMember(each, reachable=True, flapping=each == "iris3") for each in NODES
+                )
+            },
+            "iris2",
+        ),
+        ({"failed_tests": (FailedTest("iris3", ("10.20.30.99",)),)}, "iris3"),
     ],
 )
-def test_what_older_speakers_report_counts_as_a_doubt(fields):
+def test_a_flapping_node_is_doubtful_but_not_one_whose_pod_may_fail_another_vip(fields, node):
     state = cluster_with_facts("iris1")
     assert simulate(state, "fail", "iris1").shifts[0].after == "iris3"
-    assert simulate(change_documents(state, **fields), "fail", "iris1").shifts[0].after == "iris2"
+    assert simulate(change_documents(state, **fields), "fail", "iris1").shifts[0].after == node
 
 
 WAITING = cluster_with_facts(

@@ -45,7 +45,7 @@ def copy_lasting(vip: VipState, now: float) -> Iterator[NodeVerdict]:
 
 
 class FailingNodes:
-    """An index of the nodes on which some VIP fails its tests."""
+    """An index of the nodes that a verdict about some VIP blames."""
 
     def __init__(self) -> None:
         self._by_address: dict[str, list[str]] = {}
@@ -57,7 +57,7 @@ class FailingNodes:
 
     def update(self, vip: VipState) -> None:
         self._counts -= Counter(self._by_address.pop(vip.address, ()))
-        if nodes := [each.node for each, _ in vip.verdicts if each.outcome is Outcome.FAILS]:
+        if nodes := [each.node for each, _ in vip.verdicts if each.blames_node]:
             self._by_address[vip.address] = nodes
             self._counts.update(nodes)
 

@@ -23,7 +23,7 @@ class NodeDoubts:
     def __init__(self) -> None:
         self.cordoned: frozenset[str] = frozenset()
         self.failing: frozenset[str] = frozenset()
-        """The nodes on which some VIP fails its tests."""
+        """The nodes that fail all test SYNs of some VIP, although its pods work."""
         self.epoch = 0.0
         """The Unix time at which `now` was 0."""
         self._reported_until: dict[str, float] = {}

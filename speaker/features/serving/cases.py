@@ -163,6 +163,9 @@ class Cases:
         vip = next(self._plan.find_vips(address), None) if self._me in testers else None
         if vip is None or not vip.tiers:  # without tiers, MetalLB's election applies
             return None
+        # A firewall may be the user's reason for this node.  After a crash, only a test lets it keep the VIP.
+        if self._is_users_choice(node, services) and node not in self.availability.crashed:
+            return None
         case = self._build_case(node, vip, services, testers, limits)
         if case.failure is None:
             is_open = case.is_owner
@@ -170,6 +173,15 @@ class Cases:
             is_decided_by_other = case.failure.author in {*testers} - {self._me} and not case.needs_successor
             is_open = (case.is_owner or node in vip.candidates) and not is_decided_by_other
         return case if is_open and case.ports else None
+
+    def _is_users_choice(self, node: str, services: Iterable[PlannedService]) -> bool:
+        """Return whether a user has pinned one of the Services to the node, or prefers it to another."""
+        groups = self._plan.grouped.groups
+        return any(
+            (planned.service.is_pinned_by_user and planned.placed_on == node)
+            or any(node in tier for tier in groups[planned.vips[0].group].tiers[:-1])
+            for planned in services
+        )
 
     def _build_case(
         self, node: str, vip: Vip, services: list[PlannedService], testers: list[str], limits: MoveLimits

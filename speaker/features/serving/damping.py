@@ -7,15 +7,12 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from crier.ops.hold_down import MAX_HOLD
 from speaker.features.serving.cases import MoveLimits
-from speaker.ipc.verdicts import MAX_LIFETIME, NodeVerdict
+from speaker.ipc.verdicts import NodeVerdict
 
 MAX_MOVES: Final = 3
 PERIOD: Final = 600
 """In so many seconds, failed tests move a VIP at most `MAX_MOVES` times, and to no node where it failed."""
-FIRST_HOLD, REPEATED_HOLD = 60, MAX_LIFETIME
-"""Seconds after a node's recovery in which no preference moves the VIP."""
 
 
 class _Failure(Struct):
@@ -28,7 +25,7 @@ class _Failure(Struct):
 
 
 class RecentFailures:
-    """Remembers for an hour which VIPs have failed.  Each speaker does, as a move changes the testers."""
+    """Remembers which VIPs have failed lately.  Each speaker does, as a move changes the testers."""
 
     def __init__(self) -> None:
         self._present: dict[tuple[str, str], _Failure] = {}
@@ -44,7 +41,7 @@ class RecentFailures:
         self._by_address = {
             address: kept
             for address, failures in self._by_address.items()
-            if (kept := [each for each in failures if now < each.last_seen_at + MAX_HOLD])
+            if (kept := [each for each in failures if now < each.last_seen_at + PERIOD])
         }
 
     def _add(self, node: str, address: str, now: float) -> _Failure:
@@ -55,6 +52,3 @@ class RecentFailures:
         recent = [each for each in self._by_address.get(address, ()) if now < each.last_seen_at + PERIOD]
         moves = sum(now < at + PERIOD for each in recent for at in each.moved_at.values())
         return MoveLimits(frozenset(each.node for each in recent), may_move=moves < MAX_MOVES)
-
-    def find_hold_time(self, address: str) -> int:
-        return REPEATED_HOLD if len(self._by_address.get(address, ())) > 1 else FIRST_HOLD

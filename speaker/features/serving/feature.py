@@ -168,7 +168,9 @@ class ServingTests(Feature):
             if verdict.outcome is Outcome.RECOVERED:
                 log.info("node_passes_tests", vip=address, node=node)
             elif verdict.outcome is Outcome.FAILS and (known is None or known.successor != successor):
-                log.warning("node_fails_tests", vip=address, node=node, to=successor)
+                log.warning(
+                    "node_fails_tests", vip=address, node=node, to=successor, blames_node=verdict.blames_node
+                )
                 for service in (each.service for each in list_sharers(self._plan, address)):
                     failures[service.key, node] = events.node_fails_tests(service, node, successor)
         for event in failures.values():

@@ -179,7 +179,8 @@ class Tester:
         successor = find_better_node(case._replace(alternatives=case.successors), trial.totals, CERTAIN_GAP)
         if successor or case.failure is None:
             self._queue_samples([case.key])  # the next round repeats the verdict, whose datagram may get lost
-        return self._make_verdicts(case, Outcome.FAILS, successor)
+        blames_node = case.has_same_pods and not _sum_through_node(case, trial.totals).successes
+        return self._make_verdicts(case, Outcome.FAILS, successor, blames_node=blames_node)
 
     def _has_outlasted_hiccup(self, case: Case, trial: Trial, now: float) -> bool:
         duration = self._min_duration + (0 if case.is_lead else LEAD_HEAD_START)
@@ -187,18 +188,22 @@ class Tester:
 
     def _renew_or_clear(self, case: Case, *, still_fails: bool) -> list[NodeVerdict]:
         """Return the verdicts that replace an earlier failure; none if there was no failure."""
-        if case.failure is None:
+        if (failure := case.failure) is None:
             return []
         if still_fails:
-            return self._make_verdicts(case, Outcome.FAILS, case.failure.successor)
-        hold_time = self._recent_failures.find_hold_time(case.addresses[0])
-        return self._make_verdicts(case, Outcome.RECOVERED, lifetime=hold_time)
+            return self._make_verdicts(
+                case, Outcome.FAILS, failure.successor, blames_node=failure.blames_node
+            )
+        return self._make_verdicts(case, Outcome.RECOVERED)
 
     def _make_verdicts(
-        self, case: Case, outcome: Outcome, successor: str = "", lifetime: int = VERDICT_LIFETIME
+        self, case: Case, outcome: Outcome, successor: str = "", *, blames_node: bool = False
     ) -> list[NodeVerdict]:
         return [
-            NodeVerdict(each, case.node, outcome, self._me, lifetime, successor) for each in case.addresses
+            NodeVerdict(
+                each, case.node, outcome, self._me, VERDICT_LIFETIME, successor, blames_node=blames_node
+            )
+            for each in case.addresses
         ]
 
 

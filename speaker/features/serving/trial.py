@@ -60,9 +60,9 @@ def _measure_gap(worse: Tally, better: Tally) -> float:
 
 
 def _measure_unexcused_gap(worse: Tally, better: Tally, excused_share: float) -> float:
-    """Return the same, if the first node may lose this share of its SYNs beyond what the second loses."""
+    """Return the same, if the first node may lose this share of its SYNs in any case."""
     rate = better.failure_rate
-    excused = rate + excused_share
+    excused = max(rate, excused_share)
     if excused >= 1:
         return 0.0
     deviation = math.sqrt(excused * (1 - excused) / worse.tries + rate * (1 - rate) / better.tries)

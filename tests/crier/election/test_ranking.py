@@ -109,16 +109,16 @@ ELECTIONS = {
         {"owner": "b", "tiers": (1, 2), "doubts": doubt("a", Reason.FLAPPING, 60)},
         Choice("b", Reason.WAITS, 60),
     ),
-    "a recovery elsewhere holds a preference back, too": (
+    "failed tests elsewhere hold no preference back": (
+        {"owner": "b", "tiers": (1, 2), "doubts": doubt("c", FAILS)},
+        Choice("a", Reason.PREFERRED, 0, MoveCause.PREFERRED),
+    ),
+    "a wait without a known end": (
         {
             "owner": "b",
             "tiers": (1, 2),
-            "doubts": doubt("c", Reason.RECOVERING, 60) + doubt("b", Reason.AVOIDED, 90),
+            "doubts": doubt("a", Reason.FLAPPING, 60) + doubt("c", Reason.MUST_LEAVE),
         },
-        Choice("b", Reason.WAITS, 60),
-    ),
-    "a wait without a known end": (
-        {"owner": "b", "tiers": (1, 2), "doubts": doubt("a", Reason.RECOVERING, 60) + doubt("c", FAILS)},
         Choice("b", Reason.WAITS),
     ),
     "a placement outweighs a doubt": (

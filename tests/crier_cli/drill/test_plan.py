@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from crier.inspect.speaker_documents import FailedTest
+from crier.inspect.speaker_documents import SpeakerMember
 from crier_cli.common.command import CliError
 from crier_cli.common.exit_status import Exit
 from crier_cli.drill.plan import choose_target, describe_duties, make_plan
@@ -37,7 +37,10 @@ def test_the_power_off_follows_one_move_to_a_node_with_the_fewest_vips(busy):
 
 
 def test_a_node_that_fails_its_tests_takes_no_part():
-    state = change_documents(cluster(), failed_tests=(FailedTest("iris2", ("10.20.30.99",)),))
+    members = (
+        SpeakerMember(each, reachable=True, doubt="fails_other_vip" * (each == "iris2")) for each in NODES
+    )
+    state = change_documents(cluster(), members=tuple(members))
     assert set(stops(state)) == {"iris1", "iris3"}
 
 

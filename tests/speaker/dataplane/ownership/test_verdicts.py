@@ -84,7 +84,10 @@ def test_a_verdict_that_comes_before_the_first_record_counts_in_the_first_electi
 
 def test_a_verdict_about_an_unknown_vip_does_not_hide_the_others_in_its_message():
     node = settled_speaker("a")
-    news = [NodeVerdict("192.0.2.99", "b", FAILS, "d", 60), NodeVerdict(VIP, "c", FAILS, "d", 60)]
+    news = [
+        NodeVerdict("192.0.2.99", "b", FAILS, "d", 60),
+        NodeVerdict(VIP, "c", FAILS, "d", 60, blames_node=True),
+    ]
     node.ownership.handle_verdicts(news, node.now)
     assert node.ownership.failing_nodes == {"c"}
 

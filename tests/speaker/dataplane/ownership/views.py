@@ -47,5 +47,5 @@ def judge(
     node: Node, about: str, outcome: Outcome, successor: str = "", lifetime: int = 60, **options: bool
 ) -> list[Effect]:
     """Deliver a verdict about the VIP on one node."""
-    verdict = NodeVerdict(VIP, about, outcome, "d", lifetime, successor)
+    verdict = NodeVerdict(VIP, about, outcome, "d", lifetime, successor, blames_node=outcome is Outcome.FAILS)
     return node.ownership.handle_verdicts([verdict], node.now, **options)

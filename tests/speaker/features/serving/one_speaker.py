@@ -1,7 +1,7 @@
 """Builds what one control plane knows, without a simulation.
 
 The nodes are a, b, c and d, and a string has a letter for each node or pod.  The Service `web` has its VIP on
-node a, whose testers are b and c.  The VIP's candidates are in the order a, d, c, b.
+node a, whose testers are b and c.  The VIP's candidates are in the order d, c, b, a.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ VIP = "10.20.30.1"
 HTTP, HTTPS = TcpPort(VIP, 80), TcpPort(VIP, 443)
 
 
-def fails(node="a", author="b", successor=""):
-    return NodeVerdict(VIP, node, Outcome.FAILS, author, 60, successor)
+def fails(node="a", author="b", successor="", *, blames_node=True):
+    return NodeVerdict(VIP, node, Outcome.FAILS, author, 60, successor, blames_node=blames_node)
 
 
 class OneSpeaker:
@@ -47,7 +47,7 @@ class OneSpeaker:
         self.nodes = self.nodes | nodes
         weights = [
             {"weight": weight, "preference": builders.on_node(name)[0]}
-            for weight, name in enumerate("bcda", 1)
+            for weight, name in enumerate("abcd", 1)
         ]
         ad = builders.ad_object(
             nodeSelectors=builders.on_node(*self._selected), preferredNodeSelectors=weights

@@ -1,7 +1,7 @@
 """Tests to which nodes, and how often, failed tests may move a VIP."""
 
 from speaker.features.serving.cases import MoveLimits
-from speaker.features.serving.damping import FIRST_HOLD, PERIOD, REPEATED_HOLD, RecentFailures
+from speaker.features.serving.damping import PERIOD, RecentFailures
 from speaker.ipc.verdicts import NodeVerdict, Outcome
 
 VIP = "192.0.2.1"
@@ -19,12 +19,3 @@ def test_the_third_move_is_the_last_for_ten_minutes():
     assert failures.find_limits(VIP, PERIOD - 1) == MoveLimits(frozenset("abc"), may_move=False)
     assert failures.find_limits(VIP, PERIOD + 1) == MoveLimits(frozenset("bc"), may_move=True)
     assert failures.find_limits("192.0.2.2", 5) == MoveLimits()
-
-
-def test_a_second_failure_within_an_hour_holds_preferences_back_for_longer():
-    failures, holds = RecentFailures(), []
-    for now in (0, 3000, 7000):
-        fail(failures, "a", "b", now)
-        holds.append(failures.find_hold_time(VIP))
-        failures.update({}, now + 10)
-    assert holds == [FIRST_HOLD, REPEATED_HOLD, FIRST_HOLD]

@@ -119,7 +119,7 @@ async def test_the_last_speaker_compares_a_crashed_node_with_its_own(autojump_cl
     speaker.context.connect_half_open = AsyncMock(return_value=[None])
     monkeypatch.setattr(Tally, "of", lambda _: Tally(feature.TRIAL_SYNS, 0))
     await speaker.run(4)
-    assert speaker.verdicts == [fails(successor="b")]
+    assert speaker.verdicts == [fails(successor="b", blames_node=False)]
     assert speaker.context.connect_half_open.await_count == 3
 
 

@@ -29,10 +29,27 @@ FAULTS_OF_PODS = {
 @pytest.mark.parametrize("fault", FAULTS_OF_PODS)
 def test_a_fault_of_the_pods_moves_their_vip_to_no_node_twice_and_no_other(fault, seed):
     fields, loss, moves = FAULTS_OF_PODS[fault]
-    world = World(seed=seed, preferred=["n0"]).add("web", **fields).add("other")
+    world = World(seed=seed).add("web", **fields).add("other")
     world.pod_loss = lambda service, node: service == "web" and loss(node, world.path()[-1])
     world.run(25.0 + 50 * seed)
-    assert (world.count_moves(), world.count_moves("other")) == (moves, 0)
+    assert (world.count_moves(), world.count_moves("other"), world.blamed_nodes) == (moves, 0, set())
+
+
+@pytest.mark.parametrize("local", [False, True])
+@pytest.mark.parametrize(("preferred", "is_pinned"), [(["n0"], False), (["n0", "n1"], False), ([], True)])
+def test_a_node_that_the_user_has_chosen_is_not_tested_and_keeps_its_vip(preferred, is_pinned, local):
+    world = World(preferred=preferred).add("web", local=local, pods=["n0", "n1"])
+    world.add("mail", ips=["192.0.2.1"], tcp_ports=(25,), is_pinned_by_user=is_pinned)
+    world.node_loss["n0"] = 1.0
+    world.run(20.0)
+    assert (world.syns, world.count_moves()) == ({}, 0)
+
+
+def test_a_test_lets_such_a_node_keep_its_vip_after_a_crash_of_its_speaker():
+    world = World(preferred=["n0"]).add("web")
+    world.crash("n0")
+    world.run(7.0)
+    assert world.count_moves() == 0
 
 
 @pytest.mark.parametrize("has_readiness_probe", [True, False])
@@ -178,15 +195,6 @@ def test_a_policy_that_denies_the_testers_own_address_moves_nothing(pods, fields
         world.nodes[name] = replace(world.nodes[name], labels={"topology.kubernetes.io/zone": zone})
     world.add("web", pods=pods, **fields).denies_nodes.add("web")
     world.outsiders["web"] = 5
-    world.run(15.0)
-    assert (world.count_moves(), world.failing_nodes) == (0, set())
-
-
-@pytest.mark.parametrize("seed", range(10))
-def test_such_a_policy_and_a_dead_pod_elsewhere_move_nothing(seed):
-    world = World(size=4, seed=seed).add("web", pods=["n0", "n0", "n3", "n1", "n1"])
-    world.denies_nodes.add("web")
-    world.pod_loss = lambda _, node: node == "n3"
     world.run(15.0)
     assert (world.count_moves(), world.failing_nodes) == (0, set())
 

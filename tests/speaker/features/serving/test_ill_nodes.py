@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from speaker.features.serving.damping import FIRST_HOLD, PERIOD
+from speaker.features.serving.damping import PERIOD
+from speaker.features.serving.tester import VERDICT_LIFETIME
 from speaker.ipc.verdicts import FAILS_TESTS
 from tests.speaker.controlplane import builders
 from tests.speaker.features.serving.world import World
@@ -32,6 +33,15 @@ def test_with_the_same_pods_clearly_worse_is_enough(seed):
     assert world.count_moves() == 1
 
 
+@pytest.mark.parametrize("seed", range(10))
+def test_a_vip_leaves_a_node_that_reaches_only_its_own_pod(seed):
+    """Its tunnel is broken, so all other nodes lose only the SYNs to that pod."""
+    world = World(seed=seed).add("web")
+    world.cut_off_from_pods.add("n0")
+    world.run(60.0)
+    assert (world.count_moves(), world.blamed_nodes) == (1, set())
+
+
 def test_one_failure_gets_all_vips_of_the_node_tested_but_each_moves_on_its_own_evidence():
     broken = [f"broken-{number}" for number in range(30)]
     world = World().add(*broken, "healthy", local=True, clients=0)
@@ -50,29 +60,28 @@ def test_both_addresses_of_a_service_move_if_one_fails():
 
 
 @pytest.mark.parametrize(("ill", "healthy"), [("n1", "n2"), ("n2", "n1")])
-def test_the_vip_finds_the_only_node_that_works_even_against_a_preference(ill, healthy):
-    world = World(preferred=["n0", ill]).add("web")
+def test_the_vip_finds_the_only_node_that_works(ill, healthy):
+    world = World().add("web")
     world.node_loss = {"n0": 1.0, ill: 1.0}
     world.run(15.0)
     assert world.path() == ["n0", healthy]
 
 
-def test_a_preferred_node_gets_its_vip_back_only_after_its_repair():
-    world = World(preferred=["n0"]).add("web")
+def test_a_node_counts_as_failing_until_its_repair():
+    world = World().add("web")
     world.node_loss["n0"] = 1.0
-    world.run(FIRST_HOLD + 20.0)
+    world.run(VERDICT_LIFETIME + 20.0)
+    assert world.blamed_nodes == {"n0"}
     assert (world.count_moves(), world.failing_nodes) == (1, {"n0"})
     world.node_loss.clear()
     world.run(12.0)
     assert (world.count_moves(), world.failing_nodes) == (1, set())
     assert world.planes["n1"].dataplane.list_failed_nodes(["192.0.2.1"]) == {"n0"}
-    world.run(FIRST_HOLD)
-    assert world.path()[2:] == ["n0"]
 
 
 @pytest.mark.parametrize("order", [("n2", "n0", "n1"), ("n0", "n1", "n2"), ("n1", "n2", "n0")])
-def test_a_rolling_restart_returns_no_vip_to_its_ill_preferred_node(order):
-    world = World(preferred=["n0"]).add("web")
+def test_a_verdict_outlives_a_rolling_restart(order):
+    world = World().add("web")
     world.node_loss["n0"] = 1.0
     world.run(8.0)
     world.clients["web"] = 0
@@ -96,13 +105,13 @@ def test_a_dead_nodes_vip_goes_to_no_node_on_which_another_vip_fails(ill):
 
 @pytest.mark.extended
 def test_a_failing_node_stays_known_after_the_last_alternative_has_died():
-    world = World(preferred=["n0"]).add("web")
+    world = World().add("web")
     world.node_loss["n0"] = 1.0
     world.run(8.0)
     (spare,) = set(ALL) - set(world.path())
     world.power_off(spare)
-    world.run(3 * FIRST_HOLD)
-    assert world.count_moves() == 1
+    world.run(3 * VERDICT_LIFETIME)
+    assert world.blamed_nodes == {"n0"}
 
 
 def test_a_failover_avoids_the_failing_node_unless_it_is_the_last():
@@ -117,13 +126,13 @@ def test_a_failover_avoids_the_failing_node_unless_it_is_the_last():
 
 @pytest.mark.extended
 def test_the_verdict_outlives_its_author():
-    world = World(size=4, preferred=["n0"]).add("web")
+    world = World(size=4).add("web")
     world.node_loss["n0"] = 1.0
     world.run(8.0)
     ((verdict, _),) = world.speakers["n3"].ownership.vip_state("192.0.2.1").verdicts
     world.power_off(verdict.author)
-    world.run(2 * FIRST_HOLD)
-    assert world.count_moves() == 1
+    world.run(2 * VERDICT_LIFETIME)
+    assert world.blamed_nodes == {"n0"}
 
 
 def test_a_single_syn_to_an_idle_vip_is_enough():

@@ -47,6 +47,8 @@ class World(SpeakerSimulation):
         self.nodes = {f"n{number}": builders.node(f"n{number}") for number in range(size)}
         self.planes = {name: ControlPlane(name) for name in self.nodes}
         self.services, self.pods, self.node_loss, self.without_api = {}, {}, {}, set()
+        self.cut_off_from_pods = set()
+        """The nodes that reach no other node's pods, and whose pods no other node reaches."""
         self.pod_loss = lambda _service, _node: 0.0
         self.reaches = lambda _tester, _node: True
         self.clients, self.outsiders, self.denies_nodes, self.stale = Counter(), Counter(), set(), set()
@@ -96,6 +98,11 @@ class World(SpeakerSimulation):
     @property
     def failing_nodes(self):
         return self.read_cases("n1").failing_nodes
+
+    @property
+    def blamed_nodes(self):
+        """The nodes that are doubtful for all VIPs."""
+        return {node for each in self.speakers.values() for node in each.ownership.failing_nodes}
 
     def _decode(self, name):
         state = DecodedState(generation=self.state.generation, node_count=len(self.nodes))
@@ -198,6 +205,8 @@ class World(SpeakerSimulation):
             if not pods or self._dice.random() < node_loss:
                 return True
             pod = self._dice.choice(pods)
+            if pod != node and {pod, node} & self.cut_off_from_pods:
+                return True
             return pod == denying or self._dice.random() < self.pod_loss(service.name, pod)
 
         return Tally(count, sum(fails() for _ in range(count)))
