@@ -228,7 +228,9 @@ class Trial:
 def measure_column(system: str, names: Sequence[str]) -> Iterator[str]:
     """Yield a system's cell for each row.  Raises LabError."""
     programs = metallb.programs(say) if system == "metallb" else None
-    settings = ClusterSettings(len(NODES), (), programs=programs, kube=kube.programs(say), kube_proxy=True)
+    settings = ClusterSettings(
+        len(NODES), (), programs=programs, kube=kube.programs(say), kube_proxy=True, serving_tests=True
+    )
     with run_directory.create() as run:
         cluster = HiccupCluster(run, settings, {})
         trio.run(cluster.start, lambda _: None)

@@ -108,6 +108,8 @@ class ClusterSettings:
 
     If False, each node prefers its own pods.  Then a client measures only the failover of the VIP.
     """
+    serving_tests: bool = False
+    """If True, a VIP leaves a node through which test SYNs fail (--serving-tests)."""
     failover_time: str | None = None
     """The speakers' --failover-time, such as `20ms`.  If None, their default."""
     hiccup_time: str | None = None
@@ -428,6 +430,7 @@ class Cluster:
             "CRIER_STATE_DIR": str(self.host_files(name).state),
             "CRIER_BPFFS_DIR": str(self.host_files(name).bpffs),
             **({"CRIER_BPF_HOOK": "tc"} if plugin is not None and plugin.hook == "tc" else {}),
+            **({"CRIER_SERVING_TESTS": "true"} if self.settings.serving_tests else {}),
             **(self._prepare_egress() if self.settings.egress else {}),
             **(more or {}),
         }

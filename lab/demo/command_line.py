@@ -289,6 +289,7 @@ def _plan_clusters(options: argparse.Namespace, *, has_bpf: bool) -> dict[str, C
         hiccup_time=None if has_bpf else "0s",
         balance=options.balance,
         egress=EGRESS in (options.scenario or ()),
+        serving_tests=NO_FORWARDING in (options.scenario or ()),
     )
     if not options.compare:
         return {"Crier": ours}

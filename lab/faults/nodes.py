@@ -214,7 +214,7 @@ FAULTS: Final = (
     ),
     Fault(
         name="no-forwarding",
-        description="a firewall drops what the node with the address should forward",
+        description="a firewall drops what the node with the address should forward (--serving-tests)",
         cause=r"node-\d: test connections to .* fail through it.*FORWARD",
         remedy=r"on node-\d: tcpdump",
         inject=(stop_forwarding,),

@@ -172,6 +172,9 @@ class _Move:
             results = sorted(
                 each for each in self._history.syn_results if (each.vip, each.node) == (vip, node)
             )
+            blames_node = all(each.has_passed or each.blames_node for each in results)
+            if is_certain and vip != self._vip and not blames_node:
+                continue
             for span in _list_failures(results, is_certain=is_certain):
                 yield _Doubt.FAILS_THIS_VIP if vip == self._vip else _Doubt.FAILS_OTHER_VIP, span
 

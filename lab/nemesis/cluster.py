@@ -63,6 +63,7 @@ class NemesisCluster(Cluster):
             bpffs=network.bpffs,
             wiring=Wiring(network.mtu, odd_mtus, network.floods),
             egress=network.egress,
+            serving_tests=network.serving_tests,
         )
         super().__init__(run, settings)
         self.history, self.network, self._speakers = history, network, speakers

@@ -207,6 +207,8 @@ class SynResult(NamedTuple):
     vip: str
     node: str
     has_passed: bool
+    blames_node: bool = False
+    """True if the failure makes the node doubtful for other VIPs, too."""
 
 
 class CpuLoad(NamedTuple):

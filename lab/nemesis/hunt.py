@@ -116,7 +116,8 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
             history.session_changes += (SessionChange(at, node, is_up) for at, _ in _read_log(log, event))
         for event, has_passed in (("node_fails_tests", False), ("node_passes_tests", True)):
             history.syn_results += (
-                SynResult(at, each["vip"], each["node"], has_passed) for at, each in _read_log(log, event)
+                SynResult(at, each["vip"], each["node"], has_passed, bool(each.get("blames_node")))
+                for at, each in _read_log(log, event)
             )
         failures = _read_log(log, "node_fails_tests")
         history.forced_moves += (

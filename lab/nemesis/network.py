@@ -58,6 +58,8 @@ class Network:
     """If True, each upgrade changes between the last release and the version under test."""
     egress: bool = False
     """If True, pods open flows to the client, too."""
+    serving_tests: bool = False
+    """The speakers' --serving-tests."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -93,4 +95,8 @@ def draw_network(seed: int) -> Network:
         wait=rng.choice((2, 3, 5)),
         mixed=rng.random() < 0.25,
     )
-    return replace(network, egress=random.Random(f"egress {seed}").random() < 0.35)
+    return replace(
+        network,
+        egress=random.Random(f"egress {seed}").random() < 0.35,
+        serving_tests=random.Random(f"serving tests {seed}").random() < 0.5,
+    )

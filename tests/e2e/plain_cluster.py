@@ -21,10 +21,12 @@ class ClusterWithoutPersistence(Cluster):
 
 
 @asynccontextmanager
-async def open_cluster(nodes: int, *, has_persistence: bool = True) -> AsyncIterator[Cluster]:
+async def open_cluster(
+    nodes: int, *, has_persistence: bool = True, serving_tests: bool = False
+) -> AsyncIterator[Cluster]:
     run = run_directory.create()
     kind = Cluster if has_persistence else ClusterWithoutPersistence
-    cluster = kind(run, ClusterSettings(nodes, parse_services("web")))
+    cluster = kind(run, ClusterSettings(nodes, parse_services("web"), serving_tests=serving_tests))
     try:
         await cluster.start(lambda _: None)
         yield cluster

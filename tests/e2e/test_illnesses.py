@@ -16,7 +16,7 @@ pytestmark = pytest.mark.system
 
 
 async def test_a_node_that_forwards_nothing_loses_its_vip_and_is_named_until_its_repair():
-    async with open_web() as web:
+    async with open_web(serving_tests=True) as web:
 
         async def list_failing():
             documents = [await web.cluster.status(name) for name in (web.second, web.third)]

@@ -31,21 +31,18 @@ from tests.tools.waiting import until
 pytestmark = pytest.mark.system
 
 
-async def test_a_vip_follows_its_pod_leaves_a_cordoned_node_and_a_terminating_pod_and_resets_nothing() -> (
-    None
-):
+async def test_a_vip_leaves_only_a_cordoned_node_and_a_terminating_pod_and_resets_nothing() -> None:
     async with open_web() as web:
         with closing(web.connect()) as connection:
             server = find_server(connection)
-            web.set_pods(web.second)
-            await until(lambda: web.find_owner() == web.second)
+            web.set_pods(web.third)
+            await trio.sleep(3 * REVIEW_INTERVAL)  # the owner sees that all pods are elsewhere
+            assert web.read_annotation(NODE_ANNOTATION) == web.first
+            web.cordon(web.first)
+            await until(lambda: web.find_owner() == web.third)
             assert find_server(connection) == server
-
-        web.set_pods(web.second, web.third)
-        web.cordon(web.second)
-        await until(lambda: web.find_owner() == web.third)
         await until(lambda: any("is cordoned" in each for each in web.list_events("NodeChanged")))
-        web.cordon(web.second, is_cordoned=False)
+        web.cordon(web.first, is_cordoned=False)
 
         web.api.merge(WEB, {"spec": {"externalTrafficPolicy": "Local"}})
         await until(lambda: {web.try_request() for _ in range(10)} == {web.third})
@@ -62,10 +59,9 @@ async def test_a_vip_follows_its_pod_leaves_a_cordoned_node_and_a_terminating_po
         await trio.sleep(REVIEW_INTERVAL)  # the controller sees the new owner meanwhile
         web.cluster.power_off(last)
         await until(lambda: list_reasons()[0] == f"no answer from {last}")
-        assert list_reasons()[1:4] == [
+        assert list_reasons()[1:3] == [
             f"the pods on {web.third} were terminating",
-            f"{web.second} was cordoned or shut down",
-            f"all ready pods were on {web.second}",
+            f"{web.first} was cordoned or shut down",
         ]
 
 
@@ -97,7 +93,8 @@ async def test_without_persistence_a_vip_moves_when_it_is_idle_or_to_its_pod_at_
             await until(lambda: web.find_owner() not in ("", web.first))
             assert web.find_owner() == web.third  # its pod's node, and not the election's `second`
 
-        web.set_pods(web.second)  # the connection is closed now, so the VIP is idle
+        web.set_pods(web.second)
+        web.cordon(web.third)  # the connection is closed now, so the VIP is idle
         await until(lambda: web.find_owner() == web.second)
         assert web.try_request() == web.second
 
@@ -107,6 +104,8 @@ async def test_a_vip_does_not_move_to_a_node_that_fails_a_test_and_returns_if_it
         lan = web.cluster.lan
         web.drop(lan.switch, "bridge", f'iifname "{web.second}" ip saddr {web.vip}')  # drops its SYN-ACKs
         web.set_pods(web.second)
+        web.cordon(web.third)
+        web.cordon(web.first)
         await until(lambda: web.read_report(FAILED_TARGETS_ANNOTATION) == web.second)
         # The VIP stays on `first`, which passes the request to the pod on `second`.
         assert (web.read_annotation(NODE_ANNOTATION), web.try_request()) == (web.first, web.second)

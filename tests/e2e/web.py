@@ -90,8 +90,8 @@ def find_server(connection: HTTPConnection) -> str:
 
 
 @asynccontextmanager
-async def open_web(*, has_persistence: bool = True) -> AsyncIterator[Web]:
-    async with open_cluster(nodes=3, has_persistence=has_persistence) as cluster:
+async def open_web(**options: bool) -> AsyncIterator[Web]:
+    async with open_cluster(nodes=3, **options) as cluster:
         cluster.lan.limit_frames()  # so that a forwarding loop cannot overload this machine
         web = Web(cluster, (await cluster.addresses())["web"][0])
         await until(lambda: web.find_owner() == web.read_annotation(NODE_ANNOTATION) and web.try_request())

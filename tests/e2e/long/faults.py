@@ -305,7 +305,9 @@ def main() -> int:
     if shutil.which("kubectl") is None:
         parser.error("kubectl is missing")
     results = Results()
-    settings = ClusterSettings(3, parse_services(",".join(SERVICES)), router="frr" if options.routed else "")
+    settings = ClusterSettings(
+        3, parse_services(",".join(SERVICES)), router="frr" if options.routed else "", serving_tests=True
+    )
     with run_directory.create() as lab:
         trio.run(run_until_signal, Cluster(lab, settings), options, results)
     results.print_table()

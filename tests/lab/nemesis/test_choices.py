@@ -39,8 +39,11 @@ def drain(story, node, begin=20, end=40):
     story.act(Kind.DRAIN, node, begin, end)
 
 
-def fail_tests(story, node, begin=20, end=40, vip=VIP):
-    story.history.syn_results += [SynResult(begin, vip, node, False), SynResult(end, vip, node, True)]
+def fail_tests(story, node, begin=20, end=40, vip=VIP, blames_node=True):
+    story.history.syn_results += [
+        SynResult(begin, vip, node, False, blames_node),
+        SynResult(end, vip, node, True),
+    ]
 
 
 def fail_other_vip(story, node, begin=20, end=40):
@@ -79,6 +82,12 @@ def test_a_node_is_better_two_seconds_after_the_end_of_its_doubt(doubt, end, wro
     cordon(story, B)
     doubt(story, C, 20, end)
     assert is_wrong(story) == wrong
+
+
+def test_a_failure_that_pods_may_explain_is_no_doubt_for_other_vips():
+    story = fail_over()
+    fail_tests(story, B, vip=OTHER_VIP, blames_node=False)
+    assert not is_wrong(story)
 
 
 def test_a_failed_test_may_have_expired_after_a_minute():
