@@ -250,13 +250,12 @@ class Settings(CommonSettings):
         "--optional-moves",
         env="CRIER_OPTIONAL_MOVES",
         default=True,
-        help="move traffic off cordoned nodes and terminating pods, and VIPs to their pods; false: only off "
-        "nodes that cannot serve it",
+        help="move traffic off cordoned nodes and terminating pods; false: only off nodes that cannot "
+        "serve it",
     )
     serving_tests: bool = flags.switch(
         "--serving-tests",
         env="CRIER_SERVING_TESTS",
-        default=True,
         help="test a node whose clients fail, and move a VIP that fails only through that node",
     )
     balance: bool = flags.switch(

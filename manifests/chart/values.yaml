@@ -198,10 +198,10 @@ speaker:
   conflictPolicy: defend
   # choose the node of each VIP by hash, as MetalLB does, instead of the node with the fewest VIPs
   metallbElection: false
-  # move traffic off cordoned nodes and terminating pods, and VIPs to their pods; false: only off nodes that cannot serve it
+  # move traffic off cordoned nodes and terminating pods; false: only off nodes that cannot serve it
   optionalMoves: true
-  # Test a node whose clients fail, and move an address that fails only through that node.
-  servingTests: true
+  # Test a node whose clients fail, and move an address that fails only through that node. Firewalls and rate limits can mislead it.
+  servingTests: false
   # send new connections for VIPs past a dead node's pods, before Kubernetes notices its death; needs netAdmin
   avoidDeadNodes: true
   # target for the time from a node's failure until others take its VIPs, 10ms to 10s; below 100ms it needs keepConnections

@@ -69,8 +69,8 @@ spec:
             {{- if $values.metallbElection }}
             - --metallb-election
             {{- end }}
-            {{- if not $values.servingTests }}
-            - --serving-tests=false
+            {{- if $values.servingTests }}
+            - --serving-tests
             {{- end }}
             {{- if not $values.optionalMoves }}
             - --optional-moves=false
