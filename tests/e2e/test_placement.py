@@ -19,7 +19,7 @@ SLICES = f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"
 
 
 def create_service(cluster: Cluster, name: str, family: str) -> None:
-    """Create a Service with endpoints on two nodes.  With only one, its VIP would follow the pod."""
+    """Create a Service with endpoints on two nodes.  With only one, its VIP would start at the pod."""
     api = cluster.kubelet.api
     spec = {"type": "LoadBalancer", "ipFamilies": [family], "ports": [{"port": 80}]}
     api.create(f"/api/v1/namespaces/{NAMESPACE}/services", {"metadata": {"name": name}, "spec": spec})

@@ -8,5 +8,6 @@
     syns.py     sends the SYNs
     orders.py   tells an owner that has lost the API server of a cordon, a drain or the end of its pod
 
+The tests are an option (`--serving-tests`), and the orders are not.
 The results are verdicts (`speaker/ipc/verdicts.py`), which the data planes of all speakers obey.
 """
