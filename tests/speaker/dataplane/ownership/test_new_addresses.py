@@ -11,11 +11,13 @@ import pytest
 
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.conflicts import MAX_PROBE_DELAY
-from speaker.dataplane.ownership.effects import SendProbe
+from speaker.dataplane.ownership.decision import SLOW_START_TIME, TURN_TIMEOUT
+from speaker.dataplane.ownership.effects import SendProbe, StopResponding
 from speaker.dataplane.ownership.record import UNKNOWN_VIP_TTL
 from speaker.dataplane.ownership.timers import LONG_AGO
-from tests.speaker.dataplane.ownership.one_speaker import STARTS, Node, vip_entry
-from tests.speaker.ownership_helpers import SPEAKER_B, VIP, actions, events
+from speaker.settings import ConflictPolicy
+from tests.speaker.dataplane.ownership.one_speaker import METALLB, STARTS, Node, vip_entry
+from tests.speaker.ownership_helpers import OTHER_HOST, SPEAKER_B, VIP, actions, events
 
 PROBE_TIME = 0.6
 
@@ -30,6 +32,28 @@ def test_peers_give_the_owner_of_a_new_address_time_for_its_probes():
     node = Node("b", probe_time=PROBE_TIME)
     node.set_candidates("abcd")
     assert node.vip.probed_until == pytest.approx(node.now + PROBE_TIME + MAX_PROBE_DELAY)
+
+
+@pytest.mark.parametrize(("further_vips", "delay"), [(0, 0.0), (1, 0.0), (9, SLOW_START_TIME)])
+def test_the_second_candidate_probes_a_new_address_when_the_first_has_had_its_time(further_vips, delay):
+    node = Node("b", probe_time=PROBE_TIME)
+    others = (f"192.0.2.{100 + number}" for number in range(further_vips))
+    node.ownership.apply_changes({each: (vip_entry("acd", address=each),) for each in others}, node.now)
+    effects = node.set_candidates("abcd") + node.wait(PROBE_TIME + delay + TURN_TIMEOUT - 0.01)
+    assert actions(effects) == []
+    assert actions(node.wait(PROBE_TIME + 0.02))[:4] == [SendProbe(VIP, None)] * 3 + [STARTS]
+
+
+def test_the_second_candidate_does_not_take_an_address_that_the_first_has_left_to_another_host():
+    node = Node("b", probe_time=PROBE_TIME, policy=ConflictPolicy.YIELD)
+    effects = node.set_candidates("abcd") + node.wait(PROBE_TIME + TURN_TIMEOUT)
+    effects += node.receive_arp(OTHER_HOST) + node.set_reachable("abc") + node.wait(5)
+    assert actions(effects) == [SendProbe(VIP, None), StopResponding(VIP)]
+
+
+def test_a_speaker_without_records_gets_all_the_time_for_a_new_address():
+    node = Node("b", METALLB, probe_time=PROBE_TIME)
+    assert actions(node.set_candidates("abcd") + node.wait(60)) == []
 
 
 @pytest.mark.parametrize(("untried", "until"), [(False, LONG_AGO), (True, PROBE_TIME + MAX_PROBE_DELAY)])
