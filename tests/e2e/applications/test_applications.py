@@ -107,11 +107,11 @@ def test_sessions_survive_when_a_cordon_moves_their_vips_to_a_second_pod(site, s
 
 def test_clients_that_reconnect_at_once_to_a_replaced_pod_keep_their_sessions(site, stack):
     node = site.find_other_node(*(pod.node for [pod] in site.pods.values()))
-    sessions = []
-    for server in (FTP, *MOVABLE):  # FTP first: its VIP has had the time to follow when the others have
+    sessions, before = [], [site.find_responders(server) for server in SERVERS]
+    for server in SERVERS:
         site.delete_oldest_pod(server)
         site.start_pod(server, node)
         sessions.append(site.log_in(stack, server))
-    site.wait_until_vips_are_at_newest_pods(MOVABLE)
     site.use(sessions)
     assert_new_clients_log_in(site)
+    assert [site.find_responders(server) for server in SERVERS] == before
