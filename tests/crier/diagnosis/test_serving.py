@@ -85,7 +85,10 @@ def test_no_prediction_returns_a_vip_to_a_preferred_node_that_fails() -> None:
 
 def test_rebalancing_leaves_a_failing_node_empty() -> None:
     services = {f"web{number}": (f"10.20.30.{number}",) for number in range(1, 7)}
-    survey = Survey(with_failing_node(cluster(services, placed=dict.fromkeys(services, "iris2"))))
+    state = with_failing_node(cluster(services, placed=dict.fromkeys(services, "iris2")))
+    doubts = {"iris1": "fails_other_vip"}
+    members = (SpeakerMember(name, reachable=True, doubt=doubts.get(name, "")) for name in NODES)
+    survey = Survey(change_documents(state, members=tuple(members)))
     assert {move.after for move in plan_rebalancing(survey.cluster, survey.vips, survey.nodes)} == {"iris3"}
 
 

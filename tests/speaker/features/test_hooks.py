@@ -213,7 +213,7 @@ async def test_the_hooks_of_the_serving_tests_are_called(cluster, monkeypatch):
     hooks.watch(Orders, "handle_plan")
     hooks.watch(SynRounds, "handle_members")
     hooks.watch(tester.Tester, "handle_failing_ports")
-    async with after_each_input(cluster) as speaker:
+    async with after_each_input(cluster, "--serving-tests") as speaker:
         await read_status(speaker)
         speaker.program.metrics.registry.render()
     hooks.check(
@@ -222,6 +222,14 @@ async def test_the_hooks_of_the_serving_tests_are_called(cluster, monkeypatch):
         handle_vip_statuses=[],
         handle_failing_ports=[tester.Tester.handle_failing_ports],
     )
+
+
+async def test_by_default_failing_clients_start_no_serving_test(cluster, monkeypatch):
+    reports = []
+    monkeypatch.setattr(tester.Tester, "handle_failing_ports", reports.append)
+    async with after_each_input(cluster) as speaker:
+        await read_status(speaker)
+    assert not reports
 
 
 async def test_the_hooks_of_pod_failover_are_called(cluster, monkeypatch):
