@@ -135,6 +135,7 @@ class SpeakerSimulation(Simulation):
         hiccup_time: float = HICCUP_TIME,
         without_persistence: Collection[str] = (),
         self_check_interval: float = 60.0,
+        probe_time: float = 0.0,
         equal: bool = False,
         has_isolated_ports: bool = False,
         **settings: Any,
@@ -146,6 +147,7 @@ class SpeakerSimulation(Simulation):
             failover_time=failover_time,
             hiccup_time=hiccup_time,
             self_check_interval=self_check_interval,
+            probe_time=probe_time,
         )
         self.without_persistence = frozenset(without_persistence)
         self.bpf_delay = 0.0

@@ -26,9 +26,9 @@ VIP = "192.0.2.1"
 
 class Cluster(SpeakerSimulation):
     def __init__(self, size=3, seed=1, tiers=None, *, has_vip=True):
-        self.has_vip = has_vip
+        self.has_vip, self.placed_on = has_vip, ""
         self._tiers, self.cordons, self.avoided, self.clock_errors = tiers or (size,), {}, {}, {}
-        super().__init__(seed=seed, size=size, vips=1, stand_in_time=300.0)
+        super().__init__(seed=seed, size=size, vips=1, stand_in_time=300.0, probe_time=0.6)
         self.run(2.0)
 
     def _make_vips(self, *_, **__):
@@ -38,7 +38,8 @@ class Cluster(SpeakerSimulation):
         state = DecodedState(generation=self.state.generation, node_count=len(self._names))
         state.cordoned, state.epoch = frozenset(self.cordons.get(name, ())), self.clock_errors.get(name, 0.0)
         if self.has_vip:
-            state.add(replace(self.state.vips[0], doubts=self.avoided.get(name, ())), ip_to_bytes(VIP), name)
+            vip = replace(self.state.vips[0], doubts=self.avoided.get(name, ()), placed_on=self.placed_on)
+            state.add(vip, ip_to_bytes(VIP), name)
         return state
 
     def tell(self, *names, cordoned=(), avoided=(), seconds=600.0):
@@ -177,7 +178,8 @@ def test_a_vip_soon_has_one_owner_whatever_each_speaker_knows(event, seed):
         # A speaker that doubts only itself waits for all others, which is the worst case.
         return rng.choice([[], [name], rng.sample(peers, rng.randint(1, len(peers)))])
 
-    cluster.has_vip = True
+    if not is_failover:  # all would agree on a placed node that is a candidate
+        cluster.has_vip, cluster.placed_on = True, "a node without a pod"
     for name in peers:
         cluster.clock_errors[name] = rng.choice([0.0, -900.0, 900.0])
         cluster.tell(name, cordoned=draw(name), avoided=draw(name))
