@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.e2e.applications.servers import DATABASE, DNS, FTP, SERVERS, VNC
+from tests.e2e.applications.servers import DATABASE, DNS, SERVERS, VNC
 from tests.e2e.applications.sessions import connect
 from tests.e2e.applications.site import open_site
 from tests.tools.waiting import eventually
