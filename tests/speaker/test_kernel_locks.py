@@ -18,9 +18,8 @@ from speaker.dataplane.settings import DataPlaneSettings
 from speaker.features.lan_prefix.feature import LanPrefix
 from speaker.ipc.messages import LanLink
 from speaker.metrics import Metrics
-from tests.speaker.controlplane.bgp.test_bgp_native import announcing_web
-from tests.speaker.controlplane.pages.test_host import ping, settings
-from tests.speaker.controlplane.test_metrics import dataplane_state
+from tests.speaker.controlplane.dataplane_states import dataplane_state
+from tests.speaker.controlplane.lab import settings
 from tests.speaker.lan import lan
 from tests.tools.kernel_locks import record_waits, run_inside
 from tests.tools.waiting import until
@@ -56,7 +55,7 @@ async def scrape_metrics(*_):
 
 
 async def read_host_page(*_):
-    assert "eth0" in {each.name for each in (await host.document(settings(), (), ping=ping)).interfaces}
+    assert "eth0" in {each.name for each in (await host.document(settings(), (), ping=Mock())).interfaces}
 
 
 async def resolve_a_peer(_, peer):
@@ -74,12 +73,6 @@ async def poll_lan_prefixes(*_):
         nursery.cancel_scope.cancel()
 
 
-async def open_a_bgp_session(node, _):
-    node.ip("link", "set", "lo", "up")
-    async with announcing_web():
-        pass
-
-
 @pytest.mark.netns
 @pytest.mark.parametrize(
     "task",
@@ -89,7 +82,6 @@ async def open_a_bgp_session(node, _):
         read_host_page,
         resolve_a_peer,
         poll_lan_prefixes,
-        open_a_bgp_session,
     ],
 )
 def test_only_threads_wait_for_the_lock(task, monkeypatch):

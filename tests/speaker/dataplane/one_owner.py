@@ -6,6 +6,8 @@ packets, and `responders(vip)` the speakers that reply to ARP.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from crier.inspect.pod_requests import LAN_CHECKERS
 from speaker.dataplane.ownership.effects import AnnounceTakeover
 from speaker.ipc.messages import Vip
@@ -68,3 +70,9 @@ class Cluster(SpeakerSimulation):
         for speaker in list(self.speakers.values())[-LAN_CHECKERS:]:
             speaker.core.self_checks.check_on_request([vip.address for vip in self.state.vips], self.now)
             self._arm(speaker)
+
+
+def set_only_pod_node(lan, name):
+    vips = tuple(replace(vip, only_pod_node=name) for vip in lan.state.vips)
+    lan.state = replace(lan.state, generation=lan.state.generation + 1, vips=vips)
+    lan.set_leaving()  # sends the state

@@ -38,6 +38,7 @@ from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.native import NativeBackend
 from speaker.controlplane.bgp.peer_session import CONNECT_TIME, peer_config
 from speaker.controlplane.bgp.router_id import router_id, router_id_from_name
+from tests.tools.kernel_locks import record_waits
 from tests.tools.virtual.steady import on_steady_clock
 from tests.tools.waiting import until
 
@@ -124,6 +125,12 @@ async def announcing_web(node: Node = NODE, **settings: Any) -> AsyncIterator[tu
 
 def session_states(backend: NativeBackend) -> dict[str, str]:
     return {view.peer: view.state for view in backend.sessions()}
+
+
+async def test_a_session_waits_for_kernel_locks_only_in_threads(monkeypatch) -> None:
+    on_loop, in_threads = record_waits(monkeypatch)
+    async with announcing_web():
+        assert (on_loop, bool(in_threads)) == ([], True)
 
 
 async def test_a_peer_that_stays_the_same_keeps_its_session() -> None:

@@ -6,7 +6,6 @@ n0 has the VIP, and n1 is next.  `crash` ends a speaker without an announcement,
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from crier.election.candidates import ServiceOptions
 from speaker.controlplane.l2.plan import plan
@@ -20,13 +19,7 @@ from tests.speaker.controlplane.builders import (
     slice_of,
     view,
 )
-from tests.speaker.dataplane.one_owner import VIP, Cluster
-
-
-def set_only_pod_node(lan, name):
-    vips = tuple(replace(vip, only_pod_node=name) for vip in lan.state.vips)
-    lan.state = replace(lan.state, generation=lan.state.generation + 1, vips=vips)
-    lan.set_leaving()  # sends the state
+from tests.speaker.dataplane.one_owner import VIP, Cluster, set_only_pod_node
 
 
 def read_reason(lan):

@@ -8,8 +8,7 @@ from memberlist import UserMessage
 from speaker.dataplane.peers import reboots
 from speaker.dataplane.peers.reboots import CHECKERS, FIRST_ROUNDS, PORTS, RebootWatch
 from speaker.dataplane.peers.view import PeerView
-from tests.speaker.dataplane.one_owner import VIP, Cluster
-from tests.speaker.dataplane.ownership.test_hung_nodes import set_only_pod_node
+from tests.speaker.dataplane.one_owner import VIP, Cluster, set_only_pod_node
 
 KUBELET, KUBE_PROXY = PORTS
 
