@@ -15,7 +15,7 @@ from lab.cluster import CONTROLLER_FLAGS, Programs
 ROOT: Final = Path(__file__).parents[3]
 RELEASES: Final = (
     "95e721b", "9d0d9e2", "400494e", "bbd6de4", "4121519", "a0bf7c2", "8b94687", "96171b8", "88379db",
-    "2ec47ad", "4db4b79", "bbeea83",
+    "2ec47ad", "4db4b79", "bbeea83", "bb3150c",
 )  # fmt: skip
 """The versions from which users may update, oldest first.  Add the tag of each release."""
 
