@@ -50,7 +50,7 @@ def many(count: int) -> list[LabService]:
     ]
 
 
-def fill(api: Rest, cluster: Cluster, count: int) -> None:
+def fill(api: Rest, cluster: Cluster, count: int, *, prefer_same_node: bool = True) -> None:
     """Create a pool, its advertisement, and Services with an endpoint on each node."""
     base = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}"
     pool, announcement = lab_pools(SYSTEM)
@@ -62,11 +62,11 @@ def fill(api: Rest, cluster: Cluster, count: int) -> None:
     api.create(f"{base}/ipaddresspools", pool)
     api.create(f"{base}/l2advertisements", announcement)
     for service in many(count):
-        manifest = service.manifest(prefer_same_node=True)
+        manifest = service.manifest(prefer_same_node=prefer_same_node)
         manifest["metadata"]["annotations"] = {"metallb.io/address-pool": "many"}
         api.create(
             f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices",
-            slice_manifest(service, "IPv4", cluster.lan.nodes.values(), prefer_same_node=True),
+            slice_manifest(service, "IPv4", cluster.lan.nodes.values(), prefer_same_node=prefer_same_node),
         )
         api.create(f"/api/v1/namespaces/{NAMESPACE}/services", manifest)
 

@@ -34,6 +34,7 @@ SMALLEST = {
     "routed_failover": "--runs 1 --scenarios power-off",
     "scale": "--nodes 10 --vips 50",
     "speaker_cost": "--services 2 --seconds 1",
+    "dead_node": "--services 2 --runs 1",
     "endpoint_change": "--services 10 --changes 2",
     "pod_memory": "--services 2 --seconds 10",
 }
