@@ -30,7 +30,7 @@ from crier.kube.pages import Pager
 from crier.kube.resources import Resource
 from crier.kube.transport import Stream
 from crier.kube.watch_events import Change, EventDecoder, version_number
-from crier.ops.clock import monotonic
+from crier.ops.clock import monotonic, unix_time
 from crier.ops.pacing import backoff_seconds
 
 log = logging.getLogger(__name__)
@@ -73,6 +73,8 @@ class Mirror(Generic[T]):
         """True after the first complete list of the objects. It never becomes False again."""
         self.connected = False
         """True while a watch is open. Otherwise `objects` may be old."""
+        self.heard_at = 0.0
+        """Unix time at which a watch has last opened or received something."""
         self.problem = ""
         """The reason why the last list or watch has failed."""
         self.resource_version = ""
@@ -408,7 +410,7 @@ class _Watcher(Generic[T]):
                 return
             trio.from_thread.run_sync(self._opened)
             for lines in stream.batches():
-                received_at = monotonic()
+                received_at, self._mirror.heard_at = monotonic(), unix_time()
                 changes, version, error = self._decoder.decode_events(lines)
                 # This thread waits until the changes are applied. So it does not read too many events.
                 if (changes or version) and not self._mirror.defer(changes):
@@ -426,7 +428,7 @@ class _Watcher(Generic[T]):
         return random.uniform(*WATCH_SECONDS)
 
     def _opened(self) -> None:
-        self._mirror.connected = True
+        self._mirror.connected, self._mirror.heard_at = True, unix_time()
         self._opened_at = monotonic()
 
     def _received(

@@ -22,6 +22,9 @@ MAX_RESPONSE: Final = 4096
 MAX_METRICS: Final = 512 * 1024
 """The bytes that are read of a response, and of those of the metrics server."""
 _NO_LOCAL_ENDPOINTS: Final = re.compile(r'"localEndpoints":\s*0\b')
+_LAST_QUEUED: Final = re.compile(
+    r"^kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds\S* (\d+(?:\.\d+)?(?:e\+\d\d)?)$", re.MULTILINE
+)
 
 State: TypeAlias = Literal["works", "unhealthy", "silent", "absent"]
 
@@ -113,6 +116,11 @@ async def counts_no_local_endpoints(hosts: Iterable[str], port: int) -> bool:
 
 async def fetch_metrics() -> str:
     return (await get_from_loopback(METRICS_PORT, "/metrics")).text
+
+
+async def fetch_time_of_last_change() -> float:
+    """Return the Unix time at which kube-proxy has last learned of a changed Service; 0 if it is unknown."""
+    return max(map(float, _LAST_QUEUED.findall(await fetch_metrics())), default=0.0)
 
 
 async def kube_proxy_mode() -> str:

@@ -55,6 +55,10 @@ class Watched(Protocol[T_co]):
     def synced(self) -> bool:
         """True once all objects have been read."""
 
+    @property
+    def heard_at(self) -> float:
+        """Unix time at which the watch has last opened or received something."""
+
 
 class ClusterObjects(Protocol):
     """The watched objects that a feature may read."""

@@ -12,7 +12,7 @@ import trio
 from crier.election.cluster_state import ClusterView
 from crier.inspect.speaker_documents import AvoidedPods, SpeakerDocument
 from crier.kube.model.pool import PoolIndex
-from crier.net.kube_proxy import fetch_masquerade_mark
+from crier.net.kube_proxy import fetch_masquerade_mark, fetch_time_of_last_change
 from crier.net.nftables import lease
 from crier.net.nftables.ruleset import Table
 from crier.net.nftables.table import KernelTable
@@ -32,6 +32,8 @@ log = logs.get(__name__)
 
 RENEW_INTERVAL: Final = 1.0
 """Seconds between two writes of an unchanged table, which renew its lease and repair it."""
+MAX_PROXY_LAG: Final = 2.0
+"""Seconds by which kube-proxy may learn of a change later than this speaker."""
 ZONE_LABEL: Final = "topology.kubernetes.io/zone"
 
 
@@ -132,33 +134,38 @@ class DeadNodeAvoidance(Feature):
     async def _write(self) -> None:
         self._masquerade_mark = self._masquerade_mark or await fetch_masquerade_mark()
         if self._masquerade_mark is None:
-            self._log_problem("no kube-proxy shows its configuration on this node")
-            return
-        try:
-            await trio.to_thread.run_sync(self._write_table, self._masquerade_mark)
-        except OSError as problem:
-            self._log_problem(f"nftables: {problem.strerror}")
-            self._note_in_effect(Plan())
+            await self._remove("no kube-proxy shows its configuration on this node")
+        elif await self._is_behind_kube_proxy():
+            await self._remove("kube-proxy knows changes that this speaker cannot read from the API")
         else:
-            self._note_in_effect(self._wanted)
+            try:
+                await trio.to_thread.run_sync(self._write_table, self._masquerade_mark)
+            except OSError as problem:
+                await self._remove(f"nftables: {problem.strerror}")
+            else:
+                self._note_in_effect(self._wanted)
+
+    async def _is_behind_kube_proxy(self) -> bool:
+        """Return whether only this speaker has lost the API.  Its source ranges may then admit too many."""
+        cluster = self._context.cluster
+        heard_at = max(cluster.services.heard_at, cluster.slices.heard_at)
+        return not cluster.is_current and await fetch_time_of_last_change() > heard_at + MAX_PROXY_LAG
 
     def _write_table(self, masquerade_mark: int) -> None:
         self._table = self._table or make_table(self._wanted.detours, masquerade_mark)
         self._kernel.write(lease.renew(self._table))
 
-    async def _remove(self) -> None:
+    async def _remove(self, problem: str = "") -> None:
+        """Remove the table.  `problem`: why, if it is still wanted."""
+        if problem and problem != self._problem:
+            log.warning("dead_nodes_not_avoided", nodes=sorted(self._wanted.nodes), reason=problem)
         if self._masquerade_mark is not None:
             try:
                 await trio.to_thread.run_sync(self._kernel.remove)
-            except OSError as problem:
-                log.debug("table_not_removed", error=problem.strerror, expires_in=LEASE_TIME)
-        self._masquerade_mark, self._problem = None, ""
+            except OSError as error:
+                log.debug("table_not_removed", error=error.strerror, expires_in=LEASE_TIME)
+        self._masquerade_mark, self._problem = None, problem
         self._note_in_effect(Plan())
-
-    def _log_problem(self, problem: str) -> None:
-        if problem != self._problem:
-            log.warning("dead_nodes_not_avoided", nodes=sorted(self._wanted.nodes), reason=problem)
-        self._problem = problem
 
     def _note_in_effect(self, plan: Plan) -> None:
         before, self._in_effect = self._in_effect, plan

@@ -60,7 +60,7 @@ def remove_all(installation: Installation) -> None:
     for interface in had_filter:
         with suppress(OSError):
             ClassicTc(interface, Direction.INGRESS).remove_unused_qdisc()
-    remove_tables()
+    remove_tables([*_TABLES, (NFPROTO_INET, installation.dead_nodes_table)])
     remove_egress_table(installation)
     pins.remove(installation.pin_dir)
     with suppress(OSError):

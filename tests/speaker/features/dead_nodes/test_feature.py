@@ -10,6 +10,9 @@ import pytest
 import trio
 
 from crier.kube import resources
+from crier.net import kube_proxy
+from crier.ops.clock import unix_time
+from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.pages import service_check
 from speaker.features.dead_nodes import feature
 from speaker.features.dead_nodes.absences import MAX_DISAGREEMENT
@@ -107,6 +110,26 @@ async def test_the_rules_follow_the_pods(cluster, kernel):
             await trio.sleep(feature.RENEW_INTERVAL)
             (element,) = kernel.table.write.call_args.args[0].sets["backends-ipv4"].elements
             assert element.value[:4] == bytes(map(int, address.split(".")))
+
+
+async def test_without_the_api_the_rules_stay_until_kube_proxy_knows_more(cluster, kernel, monkeypatch):
+    def set_last_change(at):
+        metric = 'kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds{ip_family="IPv4"}'
+        monkeypatch.setattr(
+            kube_proxy, "fetch_metrics", AsyncMock(return_value=f"# HELP\n{metric} {at:.12e}\n")
+        )
+
+    async with after_each_input(cluster) as speaker:
+        await trio.sleep(10)
+        set_last_change(unix_time())
+        await set_pods(cluster, PODS)
+        monkeypatch.setattr(Watches, "is_current", False)
+        await report(speaker, down=True)
+        await until_avoided(speaker, ["iris2"])
+        await trio.sleep(10)
+        set_last_change(unix_time())
+        await until_avoided(speaker, [])
+        assert kernel.table.remove.called
 
 
 @pytest.mark.parametrize("obstacle", ["no kube-proxy", "Operation not permitted"])
