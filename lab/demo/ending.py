@@ -68,9 +68,9 @@ def summarize_story(reports: Mapping[str, DemoReport], *, has_bpf: bool = True) 
             brief = len(reports) > 1
             cells = (f"{_summarize_event(phases, brief=brief, has_bpf=has_bpf):28} " for phases in results)
             lines.append(Text.assemble((f"{title:22}", "bold"), *cells))
-            if name == "power-off":
-                cells = (f"{_summarize_new_connections(phases):28} " for phases in results)
-                lines.append(Text.assemble((f"{'  New connections:':22}", "bold"), *cells))
+            if name == "power-off" and not brief:
+                text = _summarize_new_connections(results[0])
+                lines.append(Text.assemble((f"{'  New connections:':22}", "bold"), text))
     if lines and len(reports) > 1:
         lines.insert(0, Text(" " * 22 + "".join(f"{name:29}" for name in reports), "bold"))
     return lines
