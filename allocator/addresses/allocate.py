@@ -21,6 +21,7 @@ from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.choose import (
     Choice,
     choose_addresses,
+    choose_former_addresses,
     choose_in_pool,
     choose_replacement,
     refuse_until_leased,
@@ -50,7 +51,18 @@ class NewAddresses:
         self._trials = state.trials
 
     def allocate_all(self, reviews: Iterable[ServiceReview]) -> Steps[None]:
-        """Allocate the addresses that stage 1 has found missing, to the oldest Service first."""
+        """Allocate the addresses that stage 1 has found missing.
+
+        Services that request addresses come first, then those that return to former ones, then the oldest.
+        """
+
+        def rank(review: ServiceReview) -> tuple[int, str, str]:
+            request, group = review.resolved_request, 2
+            if request is not None and request.addresses:
+                group = 0
+            elif request is not None and choose_former_addresses(request, self._table):
+                group = 1
+            return group, review.service.created, review.service.key
 
         def allocate(review: ServiceReview) -> None:
             match review.decision:
@@ -59,8 +71,9 @@ class NewAddresses:
                 case Keep(second_family=AddressRequest() as request):  # PreferDualStack
                     self._add_second_family(review, request)
 
-        oldest_first = sorted(reviews, key=lambda review: (review.service.created, review.service.key))
-        yield from self._state.for_each(oldest_first, allocate)
+        ranks: dict[tuple[int, str, str], ServiceReview] = {}
+        yield from self._state.for_each(reviews, lambda review: ranks.update({rank(review): review}))
+        yield from self._state.for_each((ranks[each] for each in sorted(ranks)), allocate)
 
     def _allocate(self, review: ServiceReview, request: AddressRequest) -> None:
         """Give a Service without addresses new ones, or note in the review why it gets none."""

@@ -64,5 +64,7 @@ class Reservation:
     until: float
     """Unix time at which the reservation ends."""
     exclusive: bool
-    """True if no other Service can get the addresses.  If False, another Service can get them if it requests
-    exactly these addresses, or if its pool has no other address left."""
+    """True if the configuration has taken them away.  The Service returns to them as soon as it can, and only
+    a request gives them to another one.  If False, another Service also gets them if no others are free."""
+    is_in_status: bool = False
+    """True while the Service still counts as their holder, so that not even a request gets them."""

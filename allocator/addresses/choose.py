@@ -2,8 +2,7 @@
 
 `choose_addresses` takes the first of these that applies:
 
-1. The addresses that the Service lost when their pool was removed, if a pool has them again, and the Service
-   names no address and no other pool.  They stay reserved exclusively for it for some minutes.
+1. The addresses that the Service had lately, if it may have them again, and names no address and no other pool.
 2. The addresses that the Service names, or a refusal.
 3. The best free address of the pool that it names, or a refusal.
 4. The best free address of any pool: first of those whose serviceAllocation matches, by priority.
@@ -22,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from math import inf
 from typing import Final
 
@@ -41,7 +41,7 @@ from allocator.addresses.refusal import (
     explain_pool_exclusion,
 )
 from allocator.addresses.request import BY_DHCP, AddressRequest
-from allocator.addresses.table import AllocationTable
+from allocator.addresses.table import MAX_REUSE_RISK, AllocationTable
 from crier.kube.model.address_ranges import is_suffix
 from crier.kube.model.addresses import Address, Family, family_of_all, format_quoted_list
 from crier.kube.model.errors import MAX_SHOWN
@@ -99,19 +99,30 @@ def _check_dhcp_request(request: AddressRequest, table: AllocationTable) -> Refu
 def _choose_automatically(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
     """Choose for a Service that requests no particular address.
 
-    An address that no other host is likely to have wins, even if it is in a pool of lower priority.
+    An address that no other host is likely to have, and that is not meant for another Service, wins even if
+    it is in a pool of lower priority.
     """
     choice = _choose_from_named_pool(request, table) if request.pool else _choose_any(request, table)
     if isinstance(choice, Refusal):
         return choice
-    risk = max(table.avoided.reason_to_avoid(address).risk for address in choice.addresses)
+    risk = _find_risk(choice, table)
     if Risk.NONE < risk < request.refused_risk:
         # Choose again without addresses of this risk.  The risk falls with each recursion.
         safer = _choose_automatically(replace(request, refused_risk=risk), table)
         # A lower risk is not worth the loss of the second IP family.
         if isinstance(safer, Choice) and len(safer.addresses) >= len(choice.addresses):
             return safer
+    if not request.spares_others and any(
+        table.is_meant_for_other(ip, request.service) for ip in choice.addresses
+    ):
+        free = _choose_automatically(replace(request, spares_others=True), table)
+        if isinstance(free, Choice) and len(free.addresses) >= len(choice.addresses):
+            return free if _find_risk(free, table) <= risk else choice
     return choice
+
+
+def _find_risk(choice: Choice, table: AllocationTable) -> Risk:
+    return max(table.avoided.reason_to_avoid(address).risk for address in choice.addresses)
 
 
 def choose_replacement(
@@ -151,12 +162,17 @@ def choose_in_pool(
         for address in table.list_node_entries(pool, [version])
         if isinstance(check_new_addresses((address,), request, table), Pool)
     ]
-    reservation = table.reservation(request.service)
     for address in node_entries:
-        if reservation is not None and address in reservation.addresses:
+        if address in table.list_former_addresses(request.service):
             return address  # the Service gets the address back that it has lost
     free = table.find_best_address(
-        pool, version, request.service, request.ports, request.sharing_key, below=request.refused_risk
+        pool,
+        version,
+        request.service,
+        request.ports,
+        request.sharing_key,
+        below=request.refused_risk,
+        spares_others=request.spares_others,
     )
     # A node's own address is the last choice, because it has no failover.
     return free or next(iter(node_entries), None)
@@ -175,17 +191,37 @@ def refuse_until_leased(pool: Pool, request: AddressRequest, table: AllocationTa
     return Refusal(RefusalReason.EXHAUSTED, f"no DHCP lease in pool {pool.name}", awaited_lease=lease)
 
 
-def choose_former_addresses(request: AddressRequest, table: AllocationTable) -> Choice | None:
-    """Return the addresses of a removed pool or a restored status, if the Service can have them again."""
-    reservation = table.reservation(request.service)
-    if reservation is None or not reservation.exclusive or request.addresses or request.why_invalid:
+def choose_former_addresses(
+    request: AddressRequest, table: AllocationTable, present: Collection[Address] = ()
+) -> Choice | None:
+    """Return addresses that the Service had lately, and can have again.
+
+    It leaves its `present` addresses only for an older exclusive reservation.  Without addresses, the newest
+    of its other reservations counts, too, if an automatic choice could have the same result.
+    """
+    reservations = table.reservations_of(request.service)
+    if not reservations or request.addresses or request.why_invalid:
         return None
-    if not request.accepts_family(family_of_all(reservation.addresses)):
-        return None
-    pool = check_new_addresses(reservation.addresses, request, table)
-    if isinstance(pool, Refusal) or requests_other_pool(request, pool.name, table):
-        return None
-    return Choice(pool.name, reservation.addresses)
+    older = takewhile(lambda each: set(each.addresses) != set(present), reservations)
+    exclusive = [each for each in older if each.exclusive]
+    others = [each for each in reversed(reservations) if not present and not each.exclusive]
+    for reservation in (*exclusive, *others):
+        family, pool = (
+            family_of_all(reservation.addresses),
+            check_new_addresses(reservation.addresses, request, table),
+        )
+        if (
+            not request.accepts_family(family)
+            or isinstance(pool, Refusal)
+            or requests_other_pool(request, pool.name, table)
+        ):
+            continue
+        choice = Choice(pool.name, reservation.addresses)
+        is_offered = (request.pool == pool.name if request.pool else pool.auto_assign) and not pool.uses_dhcp
+        is_as_good = is_offered and family is request.family and _find_risk(choice, table) <= MAX_REUSE_RISK
+        if reservation.exclusive or is_as_good:
+            return choice
+    return None
 
 
 def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
@@ -202,7 +238,7 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
             return refuse_exhausted(suffix_pool, Family.IPV6)
     pool = check_new_addresses(request.addresses, request, table)
     if isinstance(pool, Refusal):
-        return pool
+        return _advise_moving_holder(pool, request, table)
     for address in request.addresses:
         # An unused DHCP lease belongs to the Service for which it was requested.
         if address in pool.leases.values() and not table.services_with(address):
@@ -215,6 +251,21 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
             ((pool.name, "has what is requested"),),
         )
     return Choice(pool.name, request.addresses)
+
+
+def _advise_moving_holder(refusal: Refusal, request: AddressRequest, table: AllocationTable) -> Refusal:
+    """Return the refusal with another remedy, if the only holder of an address has not requested it."""
+    if (
+        refusal.reason is RefusalReason.IN_USE
+        and not refusal.hint
+        and not request.sharing_key.shared_ip_annotation
+    ):
+        for address in request.addresses:
+            holders = table.services_with(address)
+            if len(holders) == 1 and holders[0] not in table.requested.services.get(address, ()):
+                hint = f"{holders[0]} has not requested {address}, so let it request another address (metallb.io/loadBalancerIPs)"
+                return replace(refusal, hint=hint, holder=holders[0])
+    return refusal
 
 
 def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:

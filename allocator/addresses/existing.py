@@ -16,9 +16,9 @@ from dataclasses import replace
 from allocator import events
 from allocator.addresses.assignment import Assignment, Reservation, SharingKey
 from allocator.addresses.choose import choose_former_addresses, requests_other_pool
-from allocator.addresses.external import ExternalAddresses
+from allocator.addresses.external import add_external_ips
 from allocator.addresses.former import RESTORE_WINDOW, is_one_per_family
-from allocator.addresses.refusal import Refusal, check_existing_addresses
+from allocator.addresses.refusal import Refusal, RefusalReason, check_existing_addresses
 from allocator.addresses.renumber import complete_suffixes, move_to_present_prefix
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.review import (
@@ -43,7 +43,8 @@ class ExistingAddresses:
     def __init__(self, state: AllocatorState) -> None:
         self._state = state
         self._table = state.table
-        self._external = ExternalAddresses()
+        self._from_external_ips: set[str] = set()
+        """The Services whose addresses come from spec.externalIPs, and so follow an edit of that field."""
         self._arrivals: dict[str, tuple[str, float, set[Address]]] = {}
         """Each Service's UID, the end of its `RESTORE_WINDOW`, and the addresses that it has had in it."""
         self.restoring: set[str] = set()
@@ -51,7 +52,7 @@ class ExistingAddresses:
 
     def forget(self, service: str) -> None:
         """Forget a Service that was deleted."""
-        self._external.forget(service)
+        self._from_external_ips.discard(service)
         self._arrivals.pop(service, None)
         self.restoring.discard(service)
 
@@ -68,8 +69,9 @@ class ExistingAddresses:
                 state.former.restore_from_annotation(review.service, this_pass.now)
                 state.trials.restore(review.service)
             review.decision = self._decide(review, this_pass)
-            if isinstance(review.decision, Allocate | Release) and review.old_assignment is not None:
-                state.former.reserve_released(key, review.old_assignment.addresses, this_pass.now)
+            has_let_go = isinstance(review.decision, Allocate | Release) and key not in self.restoring
+            if has_let_go and (lost := _find_allocated(review)):
+                state.former.reserve_lost(key, lost, this_pass.now, exclusive=review.is_evicted)
             # No other Service may get a lost address until it has left this Service's status.
             state.update_pending_release(review)
             self._table.note_if_address_freed(key, review.old_assignment)
@@ -101,6 +103,8 @@ class ExistingAddresses:
             self._state.former.forget(key)
             return Release()
         if key not in self._arrivals or self._arrivals[key][0] != service.uid:
+            if key in self._arrivals:  # deleted and created again, so it has no address of its own yet
+                self._from_external_ips.add(key)
             until = 0.0 if this_pass.is_first else this_pass.now + RESTORE_WINDOW
             self._arrivals[key] = service.uid, until, set()
         if request is not None:
@@ -108,7 +112,13 @@ class ExistingAddresses:
         old = review.old_assignment
         # The status counts at once only for a Service that is not in the table yet, as after a restart.
         present = old.addresses if old else self._follow_prefix(review, review.status_addresses)
-        if self._state.former.keeps_without_pool(service, present, this_pass.faulty_pools, this_pass.now):
+        # After a revert of the pools, its former addresses are back, and it needs no grace period.
+        can_return = bool(request and present and choose_former_addresses(request, self._table, present))
+        review.is_evicted = can_return or not self._table.pools.pools
+        is_kept = self._state.former.keeps_without_pool(
+            service, present, this_pass.faulty_pools, this_pass.now
+        )
+        if is_kept and (this_pass.faulty_pools or not can_return):
             return KeepWithoutPool()
         if not self._table.pools.pools:
             review.events.append(events.allocation_failed(key, "no available IPs (no pool is configured)"))
@@ -119,7 +129,8 @@ class ExistingAddresses:
         if request is None:
             review.events.append(events.no_service_family(key, service.cluster_ips, review.cluster_ip_error))
             return Release()
-        request = review.resolved_request = self._resolve(review, request, this_pass)
+        request = review.resolved_request = self._resolve(review, request, present)
+        self._table.set_requested(key, request.addresses)
         is_restored = self._reserve_restored(review, request, this_pass.now)
         if is_restored and old and any(self._table.explain_host_or_reservation(ip, key) for ip in present):
             return Allocate(request)  # restored Services may have each other's addresses, so one must let go
@@ -131,7 +142,7 @@ class ExistingAddresses:
     def _reserve_restored(self, review: ServiceReview, request: AddressRequest, now: float) -> bool:
         """Reserve what another client has written into a new Service's status.  Return False if refused."""
         key, table = request.service, self._table
-        if table.reservation(key) is None:
+        if not self._state.former.list_exclusive(key):
             self.restoring.discard(key)
         _, until, seen = self._arrivals[key]
         if now >= until:
@@ -143,20 +154,34 @@ class ExistingAddresses:
         may_leave = (now < self._arrivals[other][1] for ip in status for other in table.services_with(ip))
         if not any(may_leave) and isinstance(check_existing_addresses(status, request, table), Refusal):
             return False
-        self._state.former.reserve(Reservation(key, status, now + RESTORE_WINDOW, exclusive=True))
+        self._state.former.forget(key)
+        self._state.former.reserve(
+            Reservation(key, status, now + RESTORE_WINDOW, exclusive=True, is_in_status=True)
+        )
         self.restoring.add(key)
         return True
 
     def _resolve(
-        self, review: ServiceReview, request: AddressRequest, this_pass: PassInput
+        self, review: ServiceReview, request: AddressRequest, present: tuple[Address, ...]
     ) -> AddressRequest:
-        """Give a requested IPv6 suffix such as `::240` its pool's prefix, and add spec.externalIPs."""
+        """Give a requested IPv6 suffix such as `::240` its pool's prefix, and add spec.externalIPs.
+
+        In Kubernetes that field means "this address, too", so it replaces no address that came from elsewhere.
+        """
         if request.addresses:
             requested = complete_suffixes(request.addresses, self._table.pools)
             request = replace(request, addresses=self._follow_prefix(review, requested))
-        return self._external.resolve(
-            review.service, request, self._table, review.status_addresses, is_first_pass=this_pass.is_first
-        )
+        key, table = request.service, self._table
+        if not request.external:
+            self._from_external_ips.discard(key)
+            return request
+        resolved = add_external_ips(request, table)
+        own = {ip for ip in present if table.pools.pool_containing(ip) and not table.belongs_to_node(ip)}
+        if not own and (lost := self._state.former.list_exclusive(key)):
+            own = set(lost[0].addresses)
+        if resolved is not request and own in (set(), set(resolved.addresses)):
+            self._from_external_ips.add(key)
+        return resolved if key in self._from_external_ips else request
 
     def _follow_prefix(self, review: ServiceReview, addresses: tuple[Address, ...]) -> tuple[Address, ...]:
         """Renumber the addresses if their pool takes its IPv6 prefix from the LAN, and that has changed."""
@@ -183,6 +208,7 @@ class ExistingAddresses:
             return None
         pool = check_existing_addresses(addresses, request, self._table)
         if isinstance(pool, Refusal):
+            review.is_evicted |= pool.reason in (RefusalReason.NOT_ALLOWED, RefusalReason.NOT_COMPATIBLE)
             review.events.append(events.assignment_cleared(request.service, str(pool)))
             return None
         return self._state.assign(request, pool.name, addresses)
@@ -219,7 +245,7 @@ class ExistingAddresses:
 
     def _wants_other_addresses(self, request: AddressRequest, current: Assignment) -> bool:
         """Return whether the Service can get its former addresses, or requests others or another pool."""
-        if choose_former_addresses(request, self._table) is not None:
+        if choose_former_addresses(request, self._table, current.addresses) is not None:
             return True
         if request.addresses and set(request.addresses) != set(current.addresses):
             return True
@@ -233,6 +259,14 @@ class ExistingAddresses:
         assignment = self._table.assignment_of(key)
         is_automatic = request is not None and not request.addresses and not request.why_invalid
         self._state.trials.end_all_except(key, assignment.addresses if assignment and is_automatic else ())
+
+
+def _find_allocated(review: ServiceReview) -> tuple[Address, ...]:
+    """Return the addresses that this controller or an earlier one has given the Service."""
+    if review.old_assignment is not None:
+        return review.old_assignment.addresses
+    is_ours = ALLOCATED_FROM in review.service.annotations and is_one_per_family(review.status_addresses)
+    return review.status_addresses if is_ours else ()
 
 
 def _is_same_key(in_table: SharingKey, requested: SharingKey) -> bool:

@@ -6,14 +6,11 @@ addresses there, which are no request.
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from dataclasses import replace
 
 from allocator.addresses.refusal import explain_pool_exclusion
 from allocator.addresses.request import AddressRequest, RequestError, require_one_per_family
 from allocator.addresses.table import AllocationTable
-from crier.kube.model.addresses import Address
-from crier.kube.model.service import Service
 
 
 def add_external_ips(request: AddressRequest, table: AllocationTable) -> AddressRequest:
@@ -37,37 +34,3 @@ def add_external_ips(request: AddressRequest, table: AllocationTable) -> Address
     except RequestError as problem:
         return replace(request, why_invalid=f"spec.externalIPs: {problem}")
     return replace(request, addresses=addresses)
-
-
-class ExternalAddresses:
-    """Ignores spec.externalIPs of a Service that already has another address when the controller starts.
-
-    An earlier release may have chosen that address, and an upgrade must not take it away.  The field counts
-    again after its next edit.
-    """
-
-    def __init__(self) -> None:
-        self._ignored: dict[str, tuple[str, ...]] = {}
-        """For each such Service, the value of spec.externalIPs that is ignored."""
-
-    def resolve(
-        self,
-        service: Service,
-        request: AddressRequest,
-        table: AllocationTable,
-        in_status: Collection[Address],
-        *,
-        is_first_pass: bool,
-    ) -> AddressRequest:
-        """Return the request with the external IPs that count.  `in_status`: the Service's addresses.
-
-        `is_first_pass`: the controller has just started, and sees the Service for the first time.
-        """
-        resolved = add_external_ips(request, table)
-        # `add_external_ips` returns the same object if the field does not apply.
-        if is_first_pass and in_status and resolved is not request and {*resolved.addresses} != {*in_status}:
-            self._ignored[service.key] = service.external_ips
-        return request if self._ignored.get(service.key) == service.external_ips else resolved
-
-    def forget(self, service: str) -> None:
-        self._ignored.pop(service, None)

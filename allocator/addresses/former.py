@@ -3,11 +3,12 @@
 Clients still use such an address, and `kubectl replace --force` removes a pool or a Service only for a
 moment.
 
-- If the pool of an address is removed, the address stays in the Service's status for a grace period.  Then it
-  is reserved *exclusively* for the Service.  An annotation of the Service contains this reservation, so that
-  it survives a restart of the controller.
-- If a Service is deleted or gives up an address, the reservation is not exclusive: another Service gets the
-  address if it requests it, or if no other is free.  A Lease contains these reservations (`former_lease.py`).
+- If an edit of the pools takes an address away, it is reserved *exclusively*, and the Service returns to it
+  when the edit is reverted.  An annotation of the Service has these reservations, for the next controller.
+  After several edits, it takes the address that it had first, so the same pools give it the same address.
+  An address that is in no pool any more first stays in the status for a grace period.
+- If a Service is deleted or gives up an address, the reservation is not exclusive: the Service prefers the
+  address when it needs one.  A Lease contains these reservations (`former_lease.py`).
 - A restore creates a Service, and writes its status only afterwards.  These addresses are reserved, too.
 """
 
@@ -19,10 +20,10 @@ from datetime import UTC, datetime
 from typing import Final
 
 from allocator.addresses.assignment import Reservation
-from allocator.addresses.table import AllocationTable
+from allocator.addresses.table import MAX_PER_SERVICE, AllocationTable
 from allocator.timers import ServiceTimers
 from crier.kube.model.addresses import Address, family_of_all, parse_address
-from crier.kube.model.annotations import ADDRESS_POOL, ALLOCATED_FROM, FORMER_ADDRESSES
+from crier.kube.model.annotations import ADDRESS_POOL, ALLOCATED_FROM, FORMER_ADDRESSES, MAX_TEXT
 from crier.kube.model.service import Service
 from crier.kube.model.timestamps import parse_time
 
@@ -54,9 +55,8 @@ class FormerAddresses:
         """End the reservations that have expired.  Return the Services of all timers that have ended."""
         due = set(self.timers.take_expired(now))
         for key in due:
-            reservation = self._table.reservation(key)
-            if reservation is not None and reservation.until <= now:
-                self._table.cancel_reservation(key)
+            lasting = (each for each in self._table.reservations_of(key) if now < each.until)
+            self._table.set_reservations(key, lasting)
         return due
 
     def handle_pool_removal(self, key: str, addresses: tuple[Address, ...], now: float) -> None:
@@ -65,7 +65,7 @@ class FormerAddresses:
             self._keep_until[key] = now + POOL_REMOVAL_GRACE_PERIOD
             self.timers.add(key, self._keep_until[key])
             until = now + POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION
-            self.reserve(Reservation(key, addresses, until, exclusive=True))
+            self.reserve(Reservation(key, addresses, until, exclusive=True, is_in_status=True))
 
     def keeps_without_pool(
         self,
@@ -98,46 +98,60 @@ class FormerAddresses:
         pool = self._table.pools.pools.get(pool_name)
         return pool is not None and pool.prefix is None and any(map(pool.has_suffix_of, addresses))
 
-    def reserve_released(self, key: str, addresses: tuple[Address, ...], now: float) -> None:
-        """Reserve addresses that the Service releases, unless a reservation exists."""
-        if self._table.reservation(key) is None:
-            self.reserve(Reservation(key, addresses, now + RESERVATION_DURATION, exclusive=False))
+    def reserve_lost(self, key: str, addresses: tuple[Address, ...], now: float, *, exclusive: bool) -> None:
+        """Reserve addresses that the Service has just lost."""
+        self.reserve(Reservation(key, addresses, now + RESERVATION_DURATION, exclusive))
+
+    def handle_assignment(self, key: str, addresses: tuple[Address, ...]) -> None:
+        """End the reservation of addresses that a Service has got back.
+
+        If it has had interim addresses since, the reservation lasts as long as theirs, to rank before them.
+        """
+        kept: list[Reservation] = []
+        for each in reversed(self._table.reservations_of(key)):
+            interim_ends = [later.until for later in kept if later.exclusive]
+            if not set(each.addresses) <= set(addresses):
+                kept.append(each)
+            elif each.exclusive and interim_ends and len(each.addresses) == len(addresses):
+                kept.append(replace(each, until=max(interim_ends), is_in_status=False))
+        self._table.set_reservations(key, reversed(kept))
 
     def restore_from_lease(self, reservations: Iterable[Reservation], now: float) -> None:
         """Restore the reservations that the previous controller has stored in the Lease."""
-        for stored in reservations:
+        for stored in sorted(reservations, key=lambda each: each.until):
             if stored.until > now:
                 until = min(stored.until, now + RESERVATION_DURATION)
                 self.reserve(replace(stored, until=until, exclusive=False))
 
     def restore_from_annotation(self, service: Service, now: float) -> None:
-        """Restore the reservation that the previous controller has written into the Service's annotation."""
-        text = service.annotations.get(ANNOTATION, "")
-        if not text:
-            return
-        try:
-            addresses, until = parse_former(text)
-        except ValueError:
-            return  # a user has edited the annotation
-        # Users can edit the annotation.  With a time far in the future, the reservation would begin anew
-        # after each restart of the controller.  So ignore a time that no controller can have written.
-        if 0 < until - now <= POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION + _CLOCK_ERROR:
-            until = min(until, now + RESERVATION_DURATION)
-            self.reserve(Reservation(service.key, addresses, until, exclusive=True))
+        """Restore the reservations that the previous controller has written into the Service's annotation."""
+        for text in filter(None, service.annotations.get(ANNOTATION, "").split(";")[:MAX_PER_SERVICE]):
+            try:
+                addresses, until = parse_former(text)
+            except ValueError:
+                continue  # a user has edited the annotation
+            # Users can edit the annotation.  With a time far in the future, the reservation would begin anew
+            # after each restart of the controller.  So ignore a time that no controller can have written.
+            if 0 < until - now <= POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION + _CLOCK_ERROR:
+                until = min(until, now + RESERVATION_DURATION)
+                self.reserve(Reservation(service.key, addresses, until, exclusive=True))
+
+    def list_exclusive(self, key: str) -> list[Reservation]:
+        """Return the reservations of what edits of the pools have taken from a Service, the oldest first."""
+        return [each for each in self._table.reservations_of(key) if each.exclusive]
 
     def format_annotation(self, key: str) -> str:
         """Return the value for the Service's annotation `crier.dev/former-addresses`; "" removes it."""
-        reservation = self._table.reservation(key)
-        if reservation is None or not reservation.exclusive:
-            return ""
-        return format_former(reservation.addresses, reservation.until)
+        text = "".join(f"{format_former(each.addresses, each.until)};" for each in self.list_exclusive(key))
+        return text[:MAX_TEXT].rpartition(";")[0]  # the controller reads no longer annotation
 
     def forget(self, key: str) -> None:
-        """Make the reservation of a Service non-exclusive, because the Service needs no address any more."""
+        """Make the reservations of a Service non-exclusive, because it shall not return to them."""
         self._keep_until.pop(key, None)
-        reservation = self._table.reservation(key)
-        if reservation is not None and reservation.exclusive:
-            self._table.reserve(replace(reservation, exclusive=False))
+        weak = (
+            replace(each, exclusive=False, is_in_status=False) for each in self._table.reservations_of(key)
+        )
+        self._table.set_reservations(key, weak)
 
     def _lacks_pool(self, addresses: Collection[Address]) -> bool:
         return any(self._table.pools.pool_containing(address) is None for address in addresses)

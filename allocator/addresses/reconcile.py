@@ -311,12 +311,14 @@ class Allocator:
                 review.request = cached or read_request(service, self._namespaces.get(service.namespace, {}))
             except ValueError as problem:
                 review.cluster_ip_error = str(problem)
+        self.table.set_requested(service.key, review.request.addresses if review.request else ())
 
     def _forget(self, key: str, now: float) -> None:
         """Release the addresses of a Service that was deleted, or that another controller serves now."""
         assignment = self.table.release(key)
         if assignment is not None:
-            self._former.reserve_released(key, assignment.addresses, now)
+            self._former.reserve_lost(key, assignment.addresses, now, exclusive=False)
+        self.table.set_requested(key, ())
         self.table.note_if_address_freed(key, assignment)
         self.confirm_write(key)
         self._pending.forget(key)
@@ -324,7 +326,7 @@ class Allocator:
         self._state.forget_sequence_number(key)  # its place in the order in which Services got addresses
         self._existing.forget(key)
         # If the Service returns while its addresses are reserved, those that were announced get no new trial.
-        self.trials.forget(key, may_return=self.table.reservation(key) is not None)
+        self.trials.forget(key, may_return=bool(self.table.reservations_of(key)))
         self._former.forget(key)
 
     def _plan_writes(self, reviews: Iterable[ServiceReview]) -> Steps[AllocationPlan]:
@@ -340,7 +342,7 @@ class Allocator:
                 write = self._plan_write(review)
                 if self.table.assignment_of(key) is None:
                     self._state.forget_sequence_number(key)
-            self._pending.update(review, has_reservation=self.table.reservation(key) is not None)
+            self._pending.update(review, has_reservation=bool(self.table.reservations_of(key)))
             review.events += self._explain_problems(review)
             new_events.extend(self.reported_events.replace_and_list_new(key, review.events))
             if write:

@@ -59,6 +59,8 @@ class Refusal:
     """The pool that the user must edit; "" if the user must edit the Service."""
     awaited_lease: LeaseKey | None = None
     """The DHCP lease that would give the Service its address."""
+    holder: str = ""
+    """Another Service that the user should edit instead, because it could have any address."""
 
     def find_remedy(self, service: str, namespace: str) -> Remedy:
         """Return the change that ends the refusal, with a kubectl command for it.
@@ -70,7 +72,10 @@ class Refusal:
             return Remedy(what)
         pool = self.faulty_pool
         return Remedy(
-            what, kubectl_edit_command("ipaddresspool", namespace, pool) if pool else edit_service(service)
+            what,
+            kubectl_edit_command("ipaddresspool", namespace, pool)
+            if pool
+            else edit_service(self.holder or service),
         )
 
     def __str__(self) -> str:
@@ -137,7 +142,9 @@ def check_new_addresses(
         return refusal
     for address in addresses:
         # `tcp_ports` allows one exception: a Service with the API server's port may get its address.
-        if obstacle := table.explain_host_or_reservation(address, request.service, request.tcp_ports):
+        if obstacle := table.explain_host_or_reservation(
+            address, request.service, request.tcp_ports, is_requested=bool(request.addresses)
+        ):
             return Refusal(RefusalReason.IN_USE, obstacle, hint=ANOTHER_ADDRESS)
     return pool
 

@@ -74,6 +74,8 @@ class ServiceReview:
     decision: Decision = field(default_factory=Keep)
     resolved_request: AddressRequest | None = None
     """The request, including the addresses that the Service requests in spec.externalIPs."""
+    is_evicted: bool = False
+    """True if the Service loses its addresses through an edit of the pools, or its revert."""
     refusal: Refusal | None = None
     """Why the Service does not get all addresses that it needs."""
     is_deferred: bool = False

@@ -134,10 +134,12 @@ class HolderIndex:
         self, address: Address, service: str, key: SharingKey, holder_key: SharingKey
     ) -> str:
         names = format_service_names(name for name in self._holders[address] if name != service)
+        if not key.shared_ip_annotation and not holder_key.shared_ip_annotation:
+            return f'"{address}" is in use by {names}'
         if replace(key, namespace=holder_key.namespace).matches(holder_key):
             pool = self._pools.pool_containing(address)
             return f'pool {pool and pool.name} does not share "{address}" with another namespace: {names}'
-        text = f'can\'t change sharing key for "{service}", address also in use by {names}'
+        text = f'"{address}": can\'t change sharing key for "{service}", address also in use by {names}'
         if key.shared_ip_annotation and key.shared_ip_annotation == holder_key.shared_ip_annotation:
             text += (
                 ". Their keys are equal, but not their policies: both need externalTrafficPolicy "

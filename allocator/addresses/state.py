@@ -46,9 +46,7 @@ class AllocatorState:
         last_addresses, _ = self._allocations.get(key, ((), 0))
         if not set(addresses) <= set(last_addresses):  # assigning the same addresses again keeps the number
             self._allocations[key] = (addresses, next(self._sequence))
-        reservation = self.table.reservation(key)
-        if reservation is not None and set(reservation.addresses) <= set(addresses):
-            self.table.cancel_reservation(key)
+        self.former.handle_assignment(key, addresses)
         return assignment
 
     def assign_new(self, request: AddressRequest, pool: str, addresses: tuple[Address, ...]) -> None:

@@ -3,7 +3,8 @@
 `reconcile.py` changes the table, and `choose.py` searches it.  An address is in use if it is
 
 - *assigned*: a Service has it.  Further Services may share it (`sharing.py`).
-- *reserved* for the Service that lost it a few minutes ago.  If *exclusively*, no other Service can get it.
+- *reserved* for the Service that lost it a few minutes ago.  If *exclusively*, only a request gets it.
+- *requested* by a Service that cannot have it yet.
 - *pending release*: a Service has lost it, but it is still in that Service's status in the API.
 - *avoided*, because a node or another host has it, or may have it (`avoided.py`).
 
@@ -20,14 +21,14 @@ from __future__ import annotations
 
 import bisect
 import itertools
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
 from allocator.addresses.address_range import AddressRange, make_ranges
 from allocator.addresses.assignment import Assignment, Reservation, SharingKey
-from allocator.addresses.avoided import AvoidedAddresses, Risk
+from allocator.addresses.avoided import AvoidedAddresses, Risk, ServiceAddresses
 from allocator.addresses.renumber import renumber
 from allocator.addresses.sharing import HolderIndex, format_service_names
 from allocator.steps import Steps, run_at_once
@@ -42,6 +43,8 @@ from crier.policy.other_hosts import AddressUser
 
 MAX_RESERVATIONS: Final = 10_000
 """Beyond this number, only exclusive reservations are added.  This limits the memory for deleted Services."""
+MAX_PER_SERVICE: Final = 10
+"""Largest number of reservations of one Service."""
 MAX_REUSE_RISK: Final = Risk.EXTERNAL_IP
 """The highest risk at which a Service still gets its former address back, or shares an assigned one: the
 address is in a podCIDR or in spec.externalIPs, but no host is known to have it."""
@@ -71,11 +74,13 @@ class AllocationTable:
         """The address ranges of each pool, by its name."""
         self._ordered_ranges: dict[int, list[AddressRange]] = {4: [], 6: []}
         """The ranges of all pools, by IP version, sorted by their first address."""
-        self._reservations: dict[str, Reservation] = {}
-        """The reservation of each Service."""
+        self._reservations: dict[str, tuple[Reservation, ...]] = {}
+        """The reservations of each Service, the oldest first."""
+        self.requested = ServiceAddresses()
+        """The addresses that Services name.  Only `set_requested` changes it."""
         self.reservation_changes = 0
         """Number of reservations that were made or ended."""
-        self._reservations_by_address: dict[Address, dict[str, Reservation]] = {}
+        self._reservations_by_address: dict[Address, list[Reservation]] = {}
         """If several Services have shared an address, each can have a reservation for it."""
         self.avoided = AvoidedAddresses()
         self._pod_ranges: Mapping[Network, str] = {}
@@ -105,6 +110,9 @@ class AllocationTable:
     def services_with(self, address: Address) -> tuple[str, ...]:
         return self._holders.services_with(address)
 
+    def ranges_of(self, pool: str) -> Sequence[AddressRange]:
+        return self._ranges.get(pool, ())
+
     def usage(self, pool: str) -> Usage:
         counts = {4: 0, 6: 0}
         for address_range in self._ranges.get(pool, ()):
@@ -132,7 +140,7 @@ class AllocationTable:
         return sorted(offered, key=int)
 
     def explain_host_or_reservation(
-        self, address: Address, service: str, tcp_ports: Iterable[int] = ()
+        self, address: Address, service: str, tcp_ports: Iterable[int] = (), *, is_requested: bool = False
     ) -> str:
         """Return why a host or a reservation keeps a Service from getting the address, or "".
 
@@ -148,12 +156,18 @@ class AllocationTable:
                 pass
             case NodeAddress() | OtherHost() as user:
                 return f'"{address}" is an address of {user}'
-        reservations = self._reservations_by_address.get(address, {})
-        is_exclusive = any(reservation.exclusive for reservation in reservations.values())
-        if is_exclusive and service not in reservations:
-            names = format_service_names(reservations)
+        reservations = [each for each in self.reservations_at(address) if each.exclusive]
+        is_blocked = any(each.is_in_status or not is_requested for each in reservations)
+        if is_blocked and all(each.service != service for each in reservations):
+            names = format_service_names({each.service for each in reservations})
             return f'"{address}" is reserved for {names}, which had it a few minutes ago'
         return ""
+
+    def is_meant_for_other(self, address: Address, service: str) -> bool:
+        """Return whether an address without a holder is reserved for, or requested by, other Services."""
+        claimants = {each.service for each in self.reservations_at(address)}
+        claimants.update(self.requested.services.get(address, ()))
+        return bool(claimants) and service not in claimants and address not in self._holders
 
     def _is_api_server_vip(self, address: Address, host: OtherHost, tcp_ports: Iterable[int]) -> bool:
         """Return whether the address is the API server's VIP, which a Service provides on purpose.
@@ -185,12 +199,13 @@ class AllocationTable:
         key: SharingKey,
         *,
         below: Risk = Risk.CERTAIN,
+        spares_others: bool = False,
     ) -> Address | None:
         """Return the best address of the pool for a Service, of those with a risk below `below`, or None.
 
         1. The address that the Service had before.
-        2. For each base risk, from the lowest up: the first free or shareable address; else one that is
-           pending release, or reserved for another Service, but not exclusively.
+        2. For each base risk, from the lowest up: the first free or shareable address; else, without
+           `spares_others`, one that another Service had lately, and then one that another requests.
         3. An avoided address, the lowest risk first.
         """
         ranges = [each for each in self._ranges.get(pool, ()) if each.version == version]
@@ -205,16 +220,16 @@ class AllocationTable:
                     return address
             return None
 
-        reservation = self._reservations.get(service)
-        if reservation and (former := find_available(reservation.addresses, MAX_REUSE_RISK)):
+        if former := find_available(self.list_former_addresses(service), MAX_REUSE_RISK):
             return former
         for risk in sorted({each.risk for each in ranges if each.risk < below}):
             for address_range in ranges:
                 if address := self._lowest_in_range(address_range, risk, service, ports, key):
                     return address
-            if last_resort := find_available(
-                itertools.chain(self._reservations_by_address, self._releasing_services), risk
-            ):
+            requested = self.requested.services
+            lost = itertools.chain(self._reservations_by_address, self._releasing_services)
+            of_others = itertools.chain((each for each in lost if each not in requested), requested)
+            if not spares_others and (last_resort := find_available(of_others, risk)):
                 return last_resort
         return find_available(_list_avoided(ranges, below), below)
 
@@ -325,12 +340,16 @@ class AllocationTable:
         self._ordered_ranges = {4: [], 6: []}
         for address_range in sorted(itertools.chain(*self._ranges.values()), key=lambda item: item.start):
             self._ordered_ranges[address_range.version].append(address_range)
-        for address in itertools.chain(self._reservations_by_address, self._releasing_services, self.avoided):
+        blocked = self._reservations_by_address, self._releasing_services, self.requested.services
+        for address in itertools.chain(*blocked, self.avoided):
             self._update_range(address)
             yield
-        for reservation in tuple(self._reservations.values()):
-            if (addresses := renumber(reservation.addresses, before, self._pools)) != reservation.addresses:
-                self.reserve(replace(reservation, addresses=addresses))
+        for service, reservations in tuple(self._reservations.items()):
+            moved = (
+                replace(each, addresses=renumber(each.addresses, before, self._pools))
+                for each in reservations
+            )
+            self.set_reservations(service, moved)
             yield
         removed: list[Assignment] = []
         for assignment in assignments.values():
@@ -343,39 +362,57 @@ class AllocationTable:
             yield
         return tuple(removed)
 
-    def reserve(self, reservation: Reservation) -> None:
-        """Record a reservation.  It replaces the previous reservation of the Service."""
-        self.cancel_reservation(reservation.service)
-        if len(self._reservations) >= MAX_RESERVATIONS and not reservation.exclusive:
-            return
-        self._reservations[reservation.service] = reservation
-        self.reservation_changes += 1
-        for address in reservation.addresses:
-            self._reservations_by_address.setdefault(address, {})[reservation.service] = reservation
-            self._update_range(address)
-
     @property
-    def reservations(self) -> Mapping[str, Reservation]:
-        """All reservations by Service.  Do not change this mapping."""
-        return self._reservations
+    def reservations(self) -> list[Reservation]:
+        return [each for of_service in self._reservations.values() for each in of_service]
 
-    def reservation(self, service: str) -> Reservation | None:
-        return self._reservations.get(service)
+    def reservations_of(self, service: str) -> tuple[Reservation, ...]:
+        """Return the reservations of a Service, the oldest first."""
+        return self._reservations.get(service, ())
 
-    def cancel_reservation(self, service: str) -> None:
-        reservation = self._reservations.pop(service, None)
-        if reservation is None:
+    def reservations_at(self, address: Address) -> Sequence[Reservation]:
+        return self._reservations_by_address.get(address, ())
+
+    def list_former_addresses(self, service: str) -> list[Address]:
+        """Return the addresses that are reserved for a Service, the newest first."""
+        return [address for each in reversed(self.reservations_of(service)) for address in each.addresses]
+
+    def reserve(self, new: Reservation) -> None:
+        """Add a reservation.  It replaces one for the same addresses, and keeps the rank of an exclusive one."""
+        by_addresses = {each.addresses: each for each in self.reservations_of(new.service)}
+        if new.addresses not in by_addresses and len(by_addresses) >= MAX_PER_SERVICE:
+            weak = (each for each in by_addresses if not by_addresses[each].exclusive)
+            del by_addresses[next(weak, list(by_addresses)[-1])]
+        if (old := by_addresses.get(new.addresses)) and not (old.exclusive and new.exclusive):
+            del by_addresses[new.addresses]
+        if new.exclusive or len(self._reservations) < MAX_RESERVATIONS:
+            self.set_reservations(new.service, (by_addresses | {new.addresses: new}).values())
+
+    def set_reservations(self, service: str, reservations: Iterable[Reservation]) -> None:
+        """Replace the reservations of a Service."""
+        before, after = self._reservations.pop(service, ()), tuple(dict.fromkeys(reservations))
+        if after:
+            self._reservations[service] = after
+        if before == after:
             return
         self.reservation_changes += 1
-        for address in reservation.addresses:
-            del self._reservations_by_address[address][service]
-            if not self._reservations_by_address[address]:
-                del self._reservations_by_address[address]
+        for new in (each for each in after if each not in before):
+            for address in new.addresses:
+                self._reservations_by_address.setdefault(address, []).append(new)
                 self._update_range(address)
-        # If the Service has got its addresses back, `note_if_address_freed` decides.
-        assignment = self._assignments.get(service)
-        if assignment is None or not set(reservation.addresses) <= set(assignment.addresses):
-            self._may_have_free_address = True
+        for ended in (each for each in before if each not in after):
+            for address in ended.addresses:
+                self._reservations_by_address[address].remove(ended)
+                if not self._reservations_by_address[address]:
+                    del self._reservations_by_address[address]
+                    self._update_range(address)
+                # If the Service has got its address back, `note_if_address_freed` decides.
+                self._may_have_free_address |= address not in self._holders
+
+    def set_requested(self, service: str, addresses: Iterable[Address]) -> None:
+        """Replace the addresses that a Service names, which other Services get last."""
+        for address in self.requested.put(service, addresses):
+            self._update_range(address)
 
     def set_node_addresses(self, node_addresses: Mapping[Address, AddressUser]) -> None:
         """Replace the addresses of nodes and other hosts.  A Service that already has one keeps it."""
@@ -490,7 +527,7 @@ class AllocationTable:
         else:
             address_range.avoided.pop(number, None)
         is_blocked = address in self._reservations_by_address or address in self._releasing_services
-        if is_avoided or is_blocked or address in self._holders:
+        if is_avoided or is_blocked or address in self._holders or address in self.requested.services:
             address_range.take(number)
         else:
             address_range.free(number)

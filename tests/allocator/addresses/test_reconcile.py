@@ -69,9 +69,6 @@ def test_an_upgrade_of_crier_moves_no_service_to_its_external_address() -> None:
     assert cluster.ips("s") == ("192.0.2.0",)
     cluster.change("s", labels={"app": "web"}).settle()
     assert cluster.ips("s") == ("192.0.2.0",)
-    # Only a change of the field is a request. 10.0.0.11 is in no pool, and ignored.
-    cluster.change("s", external_ips=("10.0.0.11", "192.0.2.1")).settle()
-    assert cluster.ips("s") == ("192.0.2.1",)
 
 
 @pytest.mark.parametrize("external", [("192.0.2.0",), ("192.0.2.1", "2001:db8::")])

@@ -291,14 +291,10 @@ def test_an_address_that_exists_again_returns_to_its_service(
     cluster.wait(RESERVATION_DURATION - 60)  # the addresses are still reserved
     if restart:
         cluster.restart()
-    cluster.put(
-        service("default/older", created="2020-01-01"),
-        service("default/thief", created="2020-01-02", load_balancer_ip="192.0.2.1"),
-    )
+    cluster.put(service("default/older", created="2020-01-01"))
     cluster.set_pools(SMALL, *meanwhile).settle()
     assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ("192.0.2.1",))
-    assert cluster.ips("thief") == ()
-    assert not any("former" in name for name in cluster.services["default/a"].annotations)
+    assert ("crier.dev/former-addresses" in cluster.services["default/a"].annotations) == bool(meanwhile)
 
 
 @pytest.mark.parametrize("end", ["delete", "retype"])

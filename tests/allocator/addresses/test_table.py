@@ -41,7 +41,7 @@ def assignment(
         (["192.0.2.0", "192.0.2.1"], "same address family"),
         (["192.0.2.0", "2001:db8::", "2001:db8::1"], "invalid ips length 3"),
         ([], "invalid ips length 0"),
-        (["192.0.2.0"], 'can\'t change sharing key for "me", address also in use by other'),
+        (["192.0.2.0"], '"192.0.2.0" is in use by other'),
     ],
 )
 def test_an_invalid_assignment_changes_nothing(texts: list[str], why: str) -> None:
@@ -225,7 +225,7 @@ RETRIES = {
     "a new shareable address": (lambda table: table.note_if_address_freed("a", None), True),
     "a new unshared address": (lambda table: table.note_if_address_freed("unshared", None), False),
     "no address as before": (lambda table: table.note_if_address_freed("waiting", None), False),
-    "a fulfilled reservation": (lambda table: table.cancel_reservation("a"), False),
+    "a fulfilled reservation": (lambda table: table.set_reservations("a", ()), False),
     "a status that is not written yet": (lambda table: table.set_pending_release("b", HELD.addresses), False),
     "a pod range outside the pools": (lambda table: table.set_pod_ranges({ip_network("::/1"): "n"}), False),
 }
