@@ -184,6 +184,8 @@ class Service(Namespaced):
     annotations: known_annotations.Annotations = field(default=NO_LABELS)
     ingress_ips: tuple[str, ...] = ()
     """The addresses in status.loadBalancer.ingress. An entry with a host name instead of an address is ""."""
+    proxied_ips: tuple[str, ...] = ()
+    """Those of them with `ipMode: Proxy`, for which kube-proxy makes no rule."""
     is_pinned_by_user: bool = False
     """True if a user, and not Crier, has set the annotation `crier.dev/node`."""
     removed_node: str = ""
@@ -337,7 +339,7 @@ class Service(Namespaced):
             resource_version="",
             ports=_intern_ports(ports),
             port_hashes=array("q", (hash_port(port.name, port.protocol) for port in ports)).tobytes(),
-            has_other_proxy=_has_other_proxy(meta, status),
+            has_other_proxy=_has_proxy_label(meta) or bool(service.proxied_ips),
             source_ranges=_limit_ranges(spec) if with_ports else (),
             tcp_ports=_list_tcp_ports(spec),
             labels=_select(meta, labels),
@@ -409,6 +411,7 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         # A quote near the start shows that the JSON list is not empty, without decoding a long list.
         has_source_ranges=b'"' in memoryview(spec.load_balancer_source_ranges)[:64].tobytes(),
         ingress_ips=tuple(entry.ip or "" for entry in _list_ingress(status)),
+        proxied_ips=tuple(entry.ip or "" for entry in _list_ingress(status) if entry.ip_mode == "Proxy"),
         is_pinned_by_user=is_pinned_by_user(meta.annotations or {}, meta.managed_fields),
         history=(meta.annotations or {}).get(move_history.MOVES_ANNOTATION, "")[: move_history.MAX_LENGTH],
         resource_version=meta.resource_version,
@@ -420,9 +423,8 @@ def _has_topology_annotation(meta: _MetaWire) -> bool:
     return any((meta.annotations or {}).get(key, "").lower() == "auto" for key in _TOPOLOGY_ANNOTATIONS)
 
 
-def _has_other_proxy(meta: _MetaWire, status: _StatusWire) -> bool:
-    label = wire.decode(_PROXY_LABEL, meta.labels) or _ProxyLabelWire()
-    return label.proxy is not None or any(entry.ip_mode == "Proxy" for entry in _list_ingress(status))
+def _has_proxy_label(meta: _MetaWire) -> bool:
+    return (wire.decode(_PROXY_LABEL, meta.labels) or _ProxyLabelWire()).proxy is not None
 
 
 def _list_ingress(status: _StatusWire) -> tuple[_IngressWire, ...]:
