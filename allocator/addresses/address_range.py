@@ -57,6 +57,15 @@ class AddressRange:
             self._on_heap.add(number)
             heapq.heappush(self._heap, number)
 
+    def list_taken(self) -> list[int]:
+        return sorted(self._taken)
+
+    def count_free(self) -> int:
+        total = self.end + 1 - self.start
+        for last_byte in (0x00, 0xFF) if self.skip_buggy else ():
+            total -= (self.end - last_byte) // 256 - (self.start - 1 - last_byte) // 256
+        return total - sum(not self._is_buggy(number) for number in self._taken)
+
     def lowest_free(self) -> int | None:
         """Return the lowest free address, or None if all are taken."""
         # `take` leaves an address on the heap, so drop the taken ones here.

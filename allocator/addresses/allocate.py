@@ -34,6 +34,7 @@ from allocator.addresses.state import AllocatorState
 from allocator.steps import Steps
 from crier.kube.model.addresses import Address, Family
 from crier.kube.model.service import Service
+from crier.policy.node_addresses import STOP_COPYING
 
 ExpectsProbe: TypeAlias = Callable[[Service, str], bool]
 """Returns whether a speaker may probe the address that a Service gets from the pool of this name."""
@@ -66,14 +67,20 @@ class NewAddresses:
 
         def allocate(review: ServiceReview) -> None:
             match review.decision:
-                case Allocate(request) if self._table.assignment_of(request.service) is None:
+                case Allocate(request):
                     self._allocate(review, request)
                 case Keep(second_family=AddressRequest() as request):  # PreferDualStack
                     self._add_second_family(review, request)
 
         ranks: dict[tuple[int, str, str], ServiceReview] = {}
-        yield from self._state.for_each(reviews, lambda review: ranks.update({rank(review): review}))
+        waiting = (each for each in reviews if self._may_lack_address(each))
+        yield from self._state.for_each(waiting, lambda review: ranks.update({rank(review): review}))
         yield from self._state.for_each((ranks[each] for each in sorted(ranks)), allocate)
+
+    def _may_lack_address(self, review: ServiceReview) -> bool:
+        if isinstance(review.decision, Keep):
+            return review.decision.second_family is not None
+        return isinstance(review.decision, Allocate) and self._table.assignment_of(review.service.key) is None
 
     def _allocate(self, review: ServiceReview, request: AddressRequest) -> None:
         """Give a Service without addresses new ones, or note in the review why it gets none."""
@@ -165,7 +172,9 @@ class NewAddresses:
         assignment = self._table.assignment_of(key)
         if not unusable or assignment is None or request is None:
             return
-        if why_futile := self._explain_futile_retry(key, unusable):
+        nodes = {node for address in unusable if (node := self._table.avoided.find_node_with_copy(address))}
+        self._trials.suspects |= nodes
+        if why_futile := self._explain_futile_retry(key, unusable, nodes):
             self._keep_unusable(review, unusable, why_futile)
         elif any(map(self._table.is_dhcp_address, unusable)):
             # Only the DHCP server can replace it.  Until then the trial goes on, so no speaker announces it.
@@ -187,11 +196,12 @@ class NewAddresses:
         # Of course a host has a node's own address.  If a pool offers it on purpose, that does not count.
         return avoided.reason_to_avoid(address).risk >= UNUSABLE and address not in avoided.node_entries
 
-    def _explain_futile_retry(self, service: str, unusable: Iterable[Address]) -> str:
+    def _explain_futile_retry(self, service: str, unusable: Iterable[Address], nodes: Iterable[str]) -> str:
         """Return why yet another address would not help the Service, or "" if it may."""
         if node := max(map(self._table.avoided.find_node_replying_for_all, unusable)):  # any name but ""
-            return f"{node} replies for other addresses, too; in kube-proxy's IPVS mode, set strictARP"
-        return self._trials.explain_futile_retry(service)  # too many retries, or DHCP grants no other
+            advice = f"in kube-proxy's IPVS mode, set strictARP; {STOP_COPYING}"
+            return f"{node} replies for other addresses, too; {advice}"
+        return self._trials.explain_futile_retry(service, nodes)
 
     def _keep_unusable(self, review: ServiceReview, unusable: Sequence[Address], why: str) -> None:
         """End the trial of these addresses with a warning.  The Service keeps them."""

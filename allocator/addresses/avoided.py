@@ -16,6 +16,7 @@ from allocator import events
 from allocator.events import ServiceEvent
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.taken_addresses import Taken
+from crier.policy.node_addresses import NodeAddress
 from crier.policy.node_entries import NodeEntry
 from crier.policy.other_hosts import AddressUser
 
@@ -115,6 +116,11 @@ class AvoidedAddresses:
             if address in network:
                 return Reason(Risk.POD_RANGE, f"in the pod range {network} of node {node}")
         return Reason(Risk.NONE)
+
+    def find_node_with_copy(self, address: Address) -> str:
+        """Return the node on which a program has put the address, or "".  A kubelet's address is no copy."""
+        host = self.hosts.get(address)
+        return host.node if isinstance(host, NodeAddress) and not host.is_from_kubelet else ""
 
     def find_node_replying_for_all(self, address: Address) -> str:
         """Return the node that has replied to the ARP probes for this address and for another one, or "".

@@ -2,7 +2,7 @@
 
 `choose_addresses` takes the first of these that applies:
 
-1. The addresses that the Service had lately, if it may have them again, and names no address and no other pool.
+1. The addresses that the Service had lately, if it may have them, and names no address or other pool.
 2. The addresses that the Service names, or a refusal.
 3. The best free address of the pool that it names, or a refusal.
 4. The best free address of any pool: first of those whose serviceAllocation matches, by priority.
@@ -263,7 +263,7 @@ def _advise_moving_holder(refusal: Refusal, request: AddressRequest, table: Allo
         for address in request.addresses:
             holders = table.services_with(address)
             if len(holders) == 1 and holders[0] not in table.requested.services.get(address, ()):
-                hint = f"{holders[0]} has not requested {address}, so let it request another address (metallb.io/loadBalancerIPs)"
+                hint = f"{holders[0]} has not requested it, so give that Service another address to request"
                 return replace(refusal, hint=hint, holder=holders[0])
     return refusal
 

@@ -34,7 +34,7 @@ from allocator.addresses.state import AllocatorState
 from allocator.addresses.status_write import most_addresses_first
 from allocator.steps import Steps
 from crier.kube.model.addresses import Address, family_of_all
-from crier.kube.model.annotations import ALLOCATED_FROM
+from crier.kube.model.annotations import ALLOCATED_FROM, FROM_EXTERNAL_IPS
 
 
 class ExistingAddresses:
@@ -44,7 +44,7 @@ class ExistingAddresses:
         self._state = state
         self._table = state.table
         self._from_external_ips: set[str] = set()
-        """The Services whose addresses come from spec.externalIPs, and so follow an edit of that field."""
+        """The Services whose addresses match spec.externalIPs.  A tool may remove their annotation."""
         self._arrivals: dict[str, tuple[str, float, set[Address]]] = {}
         """Each Service's UID, the end of its `RESTORE_WINDOW`, and the addresses that it has had in it."""
         self.restoring: set[str] = set()
@@ -166,22 +166,24 @@ class ExistingAddresses:
     ) -> AddressRequest:
         """Give a requested IPv6 suffix such as `::240` its pool's prefix, and add spec.externalIPs.
 
-        In Kubernetes that field means "this address, too", so it replaces no address that came from elsewhere.
+        In Kubernetes that field means "this address, too", so it replaces no address from elsewhere.
         """
         if request.addresses:
             requested = complete_suffixes(request.addresses, self._table.pools)
             request = replace(request, addresses=self._follow_prefix(review, requested))
         key, table = request.service, self._table
+        follows = key in self._from_external_ips or FROM_EXTERNAL_IPS in review.service.annotations
+        self._from_external_ips.discard(key)
         if not request.external:
-            self._from_external_ips.discard(key)
             return request
         resolved = add_external_ips(request, table)
         own = {ip for ip in present if table.pools.pool_containing(ip) and not table.belongs_to_node(ip)}
         if not own and (lost := self._state.former.list_exclusive(key)):
             own = set(lost[0].addresses)
-        if resolved is not request and own in (set(), set(resolved.addresses)):
+        if resolved != request and (follows or own in (set(), set(resolved.addresses))):
             self._from_external_ips.add(key)
-        return resolved if key in self._from_external_ips else request
+        review.follows_external_ips = follows or key in self._from_external_ips
+        return resolved if review.follows_external_ips else request
 
     def _follow_prefix(self, review: ServiceReview, addresses: tuple[Address, ...]) -> tuple[Address, ...]:
         """Renumber the addresses if their pool takes its IPv6 prefix from the LAN, and that has changed."""

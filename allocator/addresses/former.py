@@ -107,8 +107,10 @@ class FormerAddresses:
 
         If it has had interim addresses since, the reservation lasts as long as theirs, to rank before them.
         """
+        if not (reservations := self._table.reservations_of(key)):
+            return
         kept: list[Reservation] = []
-        for each in reversed(self._table.reservations_of(key)):
+        for each in reversed(reservations):
             interim_ends = [later.until for later in kept if later.exclusive]
             if not set(each.addresses) <= set(addresses):
                 kept.append(each)

@@ -14,6 +14,7 @@ A Service that has lost its addresses together with their pool has them in an an
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 from heapq import nlargest
 from typing import Any, Final
 
@@ -98,6 +99,15 @@ class FormerAddressesLease:
         except (AlreadyExists, Conflict, NotFound):
             await self._read()
             raise
+
+
+async def read_reservations(api: Api, namespace: str) -> tuple[Reservation, ...]:
+    """Return the reservations for the command `crier`, whose role may only list Leases.  Raises ApiError."""
+    with suppress(Forbidden, DecodeError):
+        pages = api.list_pages(LEASES, namespace=namespace, field_selector=f"metadata.name={NAME}")
+        for meta in [decode_meta(bytes(item)) async for page in pages for item in page.items]:
+            return tuple(decode((meta.annotations or {}).get(ANNOTATION, "")))
+    return ()
 
 
 def encode(reservations: Iterable[Reservation]) -> str:

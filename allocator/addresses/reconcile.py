@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import chain
 from typing import TypeAlias
 
 from allocator import events
@@ -26,6 +27,7 @@ from allocator.addresses.allocate import ExpectsProbe, NewAddresses
 from allocator.addresses.assignment import Reservation
 from allocator.addresses.dhcp import LeaseKey
 from allocator.addresses.existing import ExistingAddresses
+from allocator.addresses.node_addresses import ReservedNodeAddresses
 from allocator.addresses.pending import PendingServices, explain_no_valid_pool
 from allocator.addresses.request import read_request
 from allocator.addresses.review import KeepWithoutPool, PassInput, ServiceReview
@@ -39,13 +41,20 @@ from allocator.addresses.status_write import (
 from allocator.events import ReportedEvents, ServiceEvent
 from allocator.steps import Steps, run_at_once
 from crier.kube.model.addresses import Address, Network, parse_valid_addresses
+from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.node import Node
+from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.kube.model.taken_addresses import Taken
 from crier.ops.containment import Failures
+from crier.policy.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.policy.common_mistakes import explain_useless_on_node_address
+from crier.policy.node_addresses import NodeAddress
 from crier.policy.node_entries import NodeEntry, keep_lost_entries
-from crier.policy.other_hosts import AddressUser
+from crier.policy.node_subnets import find_node_subnets
+from crier.policy.other_hosts import AddressUser, find_other_hosts
+from crier.policy.taken_addresses import merge_unexpired_taken, taken_expires_at
 
 NamespaceLabels: TypeAlias = Mapping[str, Mapping[str, str]]
 """The labels of every namespace, by its name."""
@@ -97,6 +106,9 @@ class Allocator:
         self._pending = PendingServices(namespace)
         self._to_recheck: set[str] = set()
         """The Services that the next pass must include, although they themselves have not changed."""
+        self._node_addresses = ReservedNodeAddresses()
+        self._copies: Mapping[Address, str] = {}
+        """The addresses that a program has put on a node, now or lately, each with that node."""
         self._lease_problems: Mapping[str, str] = {}
         self._is_first_pass = True
         """The first pass also restores reservations and trials from the Services' annotations."""
@@ -150,11 +162,45 @@ class Allocator:
         self._namespaces = namespaces
         self._pending.clear_cache()
 
+    def set_nodes(
+        self,
+        nodes: Mapping[str, Node],
+        leases: Collection[NodeFacts],
+        peers: Iterable[BgpPeerObject],
+        now: float,
+    ) -> float:
+        """Replace what is known about nodes and other hosts.  Return the Unix time of its next expiry."""
+        node_addresses = self._node_addresses.update(nodes.values(), leases, now)
+        self.set_node_addresses({**find_other_hosts(leases, peers), **node_addresses})
+        subnets = chain.from_iterable(find_node_subnets(nodes, leases).values())
+        taken = merge_unexpired_taken((lease.taken for lease in leases), now)
+        subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
+        self.set_suspect_addresses(find_pod_ranges(nodes.values()), subnet_addresses, taken)
+        return min([self._node_addresses.next_at, *map(taken_expires_at, taken.values())])
+
     def set_node_addresses(self, node_addresses: Mapping[Address, AddressUser]) -> None:
         """Replace the addresses of nodes and other hosts.  The search for free addresses skips them."""
         for address in node_addresses.keys() ^ self.table.avoided.hosts.keys():
             self._to_recheck.update(self.table.services_with(address))  # an address on trial is replaced
         self.table.set_node_addresses(node_addresses)
+        self._copies = {
+            ip: node for ip in node_addresses if (node := self.table.avoided.find_node_with_copy(ip))
+        }
+        self.trials.suspects &= set(self._copies.values())
+
+    def _free_skipped_addresses(self) -> None:
+        """Free the former addresses of each node that copies those of Services.  They will not return."""
+        table, hosts = self.table, self.table.avoided.hosts
+        if former := [
+            ip for ip in self._copies if isinstance(host := hosts.get(ip), NodeAddress) and host.is_former
+        ]:
+            copying = {
+                node
+                for ip, node in self._copies.items()
+                if table.services_with(ip) or table.reservations_at(ip)
+            }
+            if freed := {ip for ip in former if self._copies[ip] in copying}:
+                table.set_node_addresses({ip: host for ip, host in hosts.items() if ip not in freed})
 
     def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> None:
         """Replace the nodes' own addresses that pools offer on purpose, so that Services may get them."""
@@ -251,6 +297,15 @@ class Allocator:
         self._is_first_pass = False
         return (yield from self._plan_writes(reviews.values()))
 
+    def load(self, services: Mapping[str, Service], now: float) -> None:
+        """Enter what the Services have, request and have had into the table, and allocate nothing."""
+        for key, service in services.items():
+            self._index_spec_addresses(key, service)
+        run_at_once(
+            self._review_existing(services, services, PassInput(now, self._is_first_pass, self._faulty_pools))
+        )
+        self._is_first_pass = False
+
     def _index_spec_addresses(self, key: str, service: Service | None) -> None:
         """Tell the table a Service's cluster IPs and external IPs, which other Services should not get."""
         cluster_ips = parse_valid_addresses(service.cluster_ips if service else ())
@@ -289,6 +344,7 @@ class Allocator:
         yield from self._state.for_each(reviews, self._read_request)
         yield from self._existing.decide_all(reviews, this_pass)
         yield from self._state.for_each(reviews, self._review_trial)
+        self._free_skipped_addresses()
         return {review.service.key: review for review in reviews}
 
     def _review_trial(self, review: ServiceReview) -> None:
@@ -371,13 +427,14 @@ class Allocator:
             yield events.lease_not_renewed(key, lease_problem)
 
     def _plan_write(self, review: ServiceReview) -> StatusWrite | None:
-        key = review.service.key
+        key, mark = review.service.key, "true" if review.follows_external_ips else ""
         return plan_status_write(
             review.service,
             self.table.assignment_of(key),
             # Values of annotations: the addresses on trial, and those of a deleted pool that stay reserved.
             untried=",".join(map(str, self.trials.untried_addresses(key))),
             former=self._former.format_annotation(key),
+            from_external_ips=mark if review.resolved_request else None,
             events_after_write=review.events_after_write,
         )
 

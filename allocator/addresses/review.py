@@ -74,6 +74,8 @@ class ServiceReview:
     decision: Decision = field(default_factory=Keep)
     resolved_request: AddressRequest | None = None
     """The request, including the addresses that the Service requests in spec.externalIPs."""
+    follows_external_ips: bool = False
+    """True if the Service's addresses come from that field."""
     is_evicted: bool = False
     """True if the Service loses its addresses through an edit of the pools, or its revert."""
     refusal: Refusal | None = None

@@ -37,6 +37,8 @@ class StatusWrite:
     """New value of the annotation with the history of moves; "" leaves it as it is."""
     untried: str = ""
     """Value of the annotation that lists the addresses whose ARP probe is still to come; "" removes it."""
+    from_external_ips: str | None = None
+    """Value of the annotation that marks addresses from spec.externalIPs; "" removes it, None leaves it."""
     foreign_entries: frozenset[str] = frozenset()
     """Entries of another load balancer that stay in the status: its addresses, and "" for any host name."""
     is_urgent: bool = False
@@ -58,11 +60,12 @@ def plan_status_write(
     *,
     untried: str,
     former: str,
+    from_external_ips: str | None,
     events_after_write: Iterable[ServiceEvent],
 ) -> StatusWrite | None:
     """Return the write that the Service needs, or None if its status and annotations are correct.
 
-    `untried`, `former`: the values of the annotations; see `StatusWrite`.
+    `untried`, `former`, `from_external_ips`: the values of the annotations; see `StatusWrite`.
     """
     wanted = assignment.addresses if assignment is not None else ()
     pool = assignment.pool if assignment is not None else ""
@@ -73,7 +76,7 @@ def plan_status_write(
     has_pool = service.annotations.get(ALLOCATED_FROM, "") == pool
     # If a client has removed this annotation, the controller does not write it again.
     has_untried = service.annotations.get(UNTRIED_ANNOTATION, untried) == untried
-    if has_addresses and has_pool and has_untried:
+    if has_addresses and has_pool and has_untried and not service.proxied_ips:
         return None
     # Warn of the deprecated prefix metallb.universe.tf only when the addresses change, not with each write.
     old_names = () if has_addresses else list_with_old_prefix(service.annotations)
@@ -85,6 +88,7 @@ def plan_status_write(
         addresses=service.ingress_ips if has_addresses else tuple(str(address) for address in wanted),
         pool=pool,
         former=former,
+        from_external_ips=from_external_ips,
         untried=untried,
         events=(*events_after_write, *warnings),
         document=service.document,

@@ -378,7 +378,7 @@ class AllocationTable:
         return [address for each in reversed(self.reservations_of(service)) for address in each.addresses]
 
     def reserve(self, new: Reservation) -> None:
-        """Add a reservation.  It replaces one for the same addresses, and keeps the rank of an exclusive one."""
+        """Add a reservation.  It replaces one for the same addresses, in its place if both are exclusive."""
         by_addresses = {each.addresses: each for each in self.reservations_of(new.service)}
         if new.addresses not in by_addresses and len(by_addresses) >= MAX_PER_SERVICE:
             weak = (each for each in by_addresses if not by_addresses[each].exclusive)
@@ -465,6 +465,10 @@ class AllocationTable:
     def is_still_in_other_status(self, addresses: Iterable[Address], service: str) -> bool:
         """Return whether one of the addresses is still in the status of another Service that has lost it."""
         return any(self._releasing_services.get(address, set()) - {service} for address in addresses)
+
+    def list_releasing(self, address: Address) -> tuple[str, ...]:
+        """Return the Services that have lost an address, but still have it in their status."""
+        return tuple(sorted(self._releasing_services.get(address, ())))
 
     def pending_release(self, service: str) -> frozenset[Address]:
         """Return the addresses that the Service has lost, but that are still in its status."""

@@ -9,6 +9,7 @@ A trial ends
 
 - soon after a node has announced the Service,
 - after `BGP_TRIAL_TIMEOUT` if the cluster has a BGPPeer, because BGP announces without a probe,
+- if the address appears on a node on which an earlier one has appeared, so that a program there copies them,
 - after `MAX_RETRIES` replacements, or if no other address is free.  Then the Service keeps the address, and
   the speakers' `--conflict-policy` decides whether they announce it.
 
@@ -30,6 +31,7 @@ from typing import Final
 from allocator.timers import ServiceTimers
 from crier.kube.model.addresses import Address
 from crier.kube.model.service import Service
+from crier.policy.node_addresses import STOP_COPYING
 
 ANNOUNCED_GRACE_PERIOD: Final = 3.0
 """Seconds from the announcement of a Service to the end of its trial.  A dual-stack Service counts as
@@ -43,6 +45,8 @@ MAX_RETRIES: Final = 32
 @dataclass(slots=True)
 class _Trial:
     addresses: tuple[Address, ...]
+    suspects: frozenset[str]
+    """The `Trials.suspects` from before the addresses were chosen."""
     retries: int = 0
     """Number of times that the addresses have been replaced."""
     ends_at: float = inf
@@ -62,6 +66,8 @@ class Trials:
         self._announced: dict[str, tuple[Address, ...]] = {}
         """The last addresses that a node has announced for each Service.  They need no second trial."""
         self._trials: dict[str, _Trial] = {}
+        self.suspects: frozenset[str] = frozenset()
+        """The nodes on whose interfaces an untried address has appeared."""
         self.timers = ServiceTimers()
         self._ended: dict[str, None] = {}
         """The Services whose annotation must be removed, in the order of their ends."""
@@ -89,8 +95,13 @@ class Trials:
         if not may_return:
             self._announced.pop(service, None)
 
-    def explain_futile_retry(self, service: str) -> str:
-        """Return why a Service with a trial gets no further address to try, or "" if it may get one."""
+    def explain_futile_retry(self, service: str, nodes: Iterable[str] = ()) -> str:
+        """Return why a Service with a trial gets no further address to try, or "" if it may get one.
+
+        `nodes`: those on whose interfaces its untried addresses have appeared.
+        """
+        if node := min(self._trials[service].suspects.intersection(nodes), default=""):
+            return f"a program on {node} copies each new address; {STOP_COPYING}"
         if self._trials[service].retries >= MAX_RETRIES:
             return f"hosts have answered for {MAX_RETRIES} other addresses, too"
         return self._trials[service].why_futile
@@ -118,7 +129,9 @@ class Trials:
         """
         before = self._trials.pop(service, None)
         if untried := tuple(addresses):
-            self._trials[service] = _Trial(untried, before.retries + 1 if before and is_retry else 0)
+            self._trials[service] = _Trial(
+                untried, self.suspects, before.retries + 1 if before and is_retry else 0
+            )
 
     def restore(self, service: Service) -> None:
         """Continue the trial that the previous controller has begun."""

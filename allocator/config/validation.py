@@ -69,6 +69,9 @@ class ConfigObjects:
     def of(cls, by_kind: Mapping[Resource, Iterable[Any]], **others: Any) -> ConfigObjects:
         return cls(**others | {_KINDS[resource][0]: tuple(each) for resource, each in by_kind.items()})
 
+    def list_kind(self, resource: Resource) -> tuple[Any, ...]:
+        return tuple(getattr(self, _KINDS[resource][0]))
+
 
 @dataclass(frozen=True, slots=True)
 class ConfigFinding:

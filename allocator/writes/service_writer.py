@@ -21,6 +21,7 @@ from crier.kube.model.annotations import (
     AVOIDED_NODES_ANNOTATION,
     CHOSEN_NODE_ANNOTATION,
     FORMER_ADDRESSES,
+    FROM_EXTERNAL_IPS,
     NODE_ANNOTATION,
     OLD_ALLOCATED_FROM,
     UNTRIED_ANNOTATION,
@@ -106,6 +107,7 @@ def is_already_applied(write: StatusWrite, service: Service) -> bool:
     annotations = service.annotations
     return (
         set(service.ingress_ips) == {*write.addresses, *write.foreign_entries}
+        and set(service.proxied_ips).isdisjoint(write.addresses)
         and annotations.get(ALLOCATED_FROM, "") == write.pool
         and annotations.get(FORMER_ADDRESSES, "") == write.former
         and annotations.get(NODE_ANNOTATION, "") == write.node
@@ -158,6 +160,8 @@ def _change_annotations(annotations: dict[str, str], write: StatusWrite) -> dict
         UNTRIED_ANNOTATION: write.untried,
         MOVES_ANNOTATION: (write.moves or annotations.get(MOVES_ANNOTATION, "")) if write.addresses else "",
     }
+    if write.from_external_ips is not None:
+        ours[FROM_EXTERNAL_IPS] = write.from_external_ips
     others = {name: value for name, value in annotations.items() if name not in ours}
     return {**others, **{name: value for name, value in ours.items() if value}}
 
@@ -166,6 +170,9 @@ def _change_status(document: dict[str, Any], write: StatusWrite) -> dict[str, An
     status = document.get("status") or {}
     balancer = status.get("loadBalancer") or {}
     ingress = _ingress(document)
+    for entry in ingress:
+        if entry.get("ipMode") == "Proxy" and entry.get("ip") in write.addresses:
+            entry["ipMode"] = "VIP"
     if tuple(entry.get("ip") or "" for entry in ingress) != write.addresses:
         kept = [entry for entry in ingress if (entry.get("ip") or "") in write.foreign_entries]
         balancer = {**balancer, "ingress": [*({"ip": address} for address in write.addresses), *kept]}

@@ -109,7 +109,7 @@ class ServiceUpdater:
             log.warning("other_writer_not_found", service=key, error=problem)
             document = b""
         seconds = max(0.0, pause.until - self._now())
-        if service is not None and service.ingress_ips == write.addresses:
+        if service is not None and service.ingress_ips == write.addresses and not service.proxied_ips:
             self.report(events.annotations_removed(key, pause.undone, service.managers, seconds))
         else:
             self.report(events.status_overwritten(key, pause.undone, name_last_writer(document), seconds))

@@ -16,12 +16,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import parse_annotation
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.states import PublishedFacts
+
+STOP_COPYING: Final = "if it is kube-vip, set its svc_enable to false"
+"""The remedy for a program that puts the addresses of Services on its node's interface."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,12 @@ from allocator.steps import run_at_once
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.addresses import Address
 from crier.kube.model.advertisement import L2Advertisement
-from crier.kube.model.annotations import ALLOCATED_FROM, CHOSEN_NODE_ANNOTATION, NODE_ANNOTATION
+from crier.kube.model.annotations import (
+    ALLOCATED_FROM,
+    CHOSEN_NODE_ANNOTATION,
+    FROM_EXTERNAL_IPS,
+    NODE_ANNOTATION,
+)
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool, PoolObject, read_pools
 from crier.kube.model.service import Service, ServicePort
@@ -186,6 +191,8 @@ class SimulatedCluster:
         if lost or service is None or service.resource_version != write.resource_version:
             return
         ours = {ALLOCATED_FROM: write.pool, ANNOTATION: write.former, NODE_ANNOTATION: write.node}
+        if write.from_external_ips is not None:
+            ours[FROM_EXTERNAL_IPS] = write.from_external_ips
         ours[CHOSEN_NODE_ANNOTATION] = write.chosen_node
         annotations = {name: value for name, value in service.annotations.items() if name not in ours}
         annotations |= {name: value for name, value in ours.items() if value}

@@ -74,7 +74,7 @@ FULL, GATEWAY = "no available IPs in pool p", "is an address of a gateway"
 BLOCKED = {  # a pool's entries, the Service's family, and how the explanation and the remedy begin
     "the node needs the port": (["10.0.0.1/32"], "v4", '"10.0.0.1" is an address', ANOTHER_PORT_THAN_NODE),
     "the node's address is unsafe": (["10.0.0.2/32"], "v4", '"10.0.0.2" is an address', "end that cause"),
-    "a Service has the node's address": (["10.0.0.3/32"], "v4", '"10.0.0.3" is in use by a/other', "let the Services share"),
+    "a Service has the node's address": (["10.0.0.3/32"], "v4", '"10.0.0.3" is in', "let the Services share"),
     "the node's address is IPv4": (["10.0.0.4/32"], "v6", "has no ipv6", "add addresses"),
     "only a gateway": (["10.0.0.9/32"], "v4", f'"10.0.0.9" {GATEWAY}', "add addresses"),
     "a range of gateways": (["10.0.0.10/31"], "v4", f"{FULL} for ipv4 IPFamily, and ", "add addresses"),

@@ -14,6 +14,7 @@ import pytest
 from allocator.addresses.trials import MAX_RETRIES, Trials
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
 from crier.kube.model.taken_addresses import Taken
+from crier.policy.node_addresses import NodeAddress
 from crier.policy.node_entries import NodeEntry
 from tests.allocator.service_cases import lb, prefer
 from tests.allocator.simulated_cluster import key, pool, service, simulate
@@ -114,3 +115,20 @@ def test_a_suspended_trial_does_not_end_and_a_new_one_has_all_retries():
     assert list(trials.take_ended(limit=1, now=1.0)) == []
     trials.note_announced(S, addresses)
     assert trials.last_announced_addresses(S) == (), "the report may be about earlier addresses"
+
+
+def test_services_stop_fleeing_from_a_program_that_copies_their_addresses():
+    """Like kube-vip with `svc_enable`.  A speaker reports an address that has left its node as former."""
+    cluster, copied = simulate([pool("lan", "192.0.2.1-192.0.2.3")]), set()
+    for name in "abc":
+        cluster.put(service(name)).settle()
+        for _ in range(4):
+            present = {ip for ips in cluster.statuses().values() for ip in ips}
+            copied |= present
+            cluster.allocator.set_node_addresses(
+                {ip: NodeAddress("node-1", "eth0", is_former=ip not in present) for ip in copied}
+            )
+            cluster.settle()
+    assert [cluster.ips(name) for name in "abc"] == [(SECOND,), (FIRST,), ("192.0.2.3",)]
+    assert all("svc_enable" in each for each in cluster.event_messages("SuspectAddressAssigned"))
+    assert len(cluster.event_messages("SuspectAddressReplaced")) == 1

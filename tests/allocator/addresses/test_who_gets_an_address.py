@@ -108,9 +108,9 @@ def test_external_ips_replace_no_address_that_came_from_elsewhere(further):
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_gateway_follows_its_external_ips(restarts):
     cluster = simulate([lan(1, 9)], service("gateway", external_ips=("192.0.2.5",))).settle()
-    (restart(cluster) if restarts else cluster).settle()
     for typo_then_address in ("198.51.100.6", "192.0.2.6"):
-        cluster.change("gateway", external_ips=(typo_then_address,)).settle()
+        cluster.change("gateway", external_ips=(typo_then_address,))
+        (restart(cluster) if restarts else cluster).settle()
     assert hosts(cluster) == {"gateway": 6}
 
 

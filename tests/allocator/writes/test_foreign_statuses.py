@@ -14,7 +14,9 @@ import pytest
 
 from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION
 from crier.kube.model.annotations import ALLOCATED_FROM
+from tests.allocator.clusters import open_cluster, open_controller
 from tests.allocator.simulated_cluster import pool, service, simulate
+from tests.tools.virtual import on_virtual_clock
 
 LAN = pool("lan", "192.0.2.0/28")
 SAME_AS_LAN = pool("renamed", "192.0.2.0/28")
@@ -104,3 +106,16 @@ def test_a_service_keeps_its_address_when_its_pool_is_renamed(named: str) -> Non
     # A pool with the old name returns.  Only a Service that requests it by name moves there.
     cluster.set_pools(SAME_AS_LAN, pool("lan", "198.51.100.0/28")).settle()
     assert cluster.ips("web") == (("198.51.100.0",) if named == "pool" else ("192.0.2.0",))
+
+
+@on_virtual_clock
+async def test_the_ip_mode_of_an_own_entry_is_restored() -> None:
+    """kube-proxy makes no rule for an address with `ipMode: Proxy`."""
+    async with open_cluster() as cluster, open_controller(cluster):
+        await cluster.add_pool("lan", "192.0.2.1/32")
+        await cluster.add_service_and_wait("web")
+        proxied = {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1", "ipMode": "Proxy"}]}}}
+        await cluster.patch_service("web", proxied, "status")
+        await cluster.rest()
+        status = cluster.services.objects["default/web"]["status"]
+        assert status["loadBalancer"]["ingress"] == [{"ip": "192.0.2.1", "ipMode": "VIP"}]
