@@ -22,7 +22,7 @@ from crier.inspect.speaker_documents import HinderedServices
 from crier.kube.model.node import EXCLUDE_LABEL
 from crier.ops.remedies import Remedy, format_command
 from crier.ops.text import short_list
-from crier.policy.node_addresses import NodeAddress
+from crier.policy.node_addresses import STOP_COPYING, NodeAddress
 
 
 class Fix(Enum):
@@ -75,7 +75,8 @@ def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
             return reason
         # The VIP is also a node's own address, but not the main one that its kubelet reports.
         case UsedByNode(user=NodeAddress(node=user_node, is_from_kubelet=False)):
-            return Remedy(f"{_ANOTHER_ADDRESS}; or, if {user_node} does not need it, remove it there")
+            copier = f"stop a program that adds it there ({STOP_COPYING})"
+            return Remedy(f"{_ANOTHER_ADDRESS}; or, if {user_node} does not need it, remove it or {copier}")
         case NodeExclusion.NETWORK_UNAVAILABLE:
             return Remedy(f"repair the pod network (CNI) on {node}")
         case NodeExclusion.EXCLUDED:

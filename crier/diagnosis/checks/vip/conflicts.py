@@ -17,7 +17,7 @@ from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, unhealthy
 from crier.ops.remedies import Remedy, kubectl_edit_command, node_remedy
-from crier.policy.node_addresses import NodeAddress
+from crier.policy.node_addresses import STOP_COPYING, NodeAddress
 
 DUPLICATES_CHECK: Final = "duplicates"
 """The name under which `crier doctor` lists address conflicts."""
@@ -28,6 +28,8 @@ def find_conflict(observed: Observations) -> VipHealth | None:
     if observed.node_with_address:
         text = f"it is also an address of {observed.node_with_address}"
         remedy = advise_freeing_address(observed.address, observed.node_with_address, observed.namespace)
+        if remedy.node:  # a program that copies the addresses of Services would add it again
+            remedy = remedy._replace(words=f"stop a program that adds it ({STOP_COPYING}), or {remedy.words}")
         return unhealthy("conflict", Finding("error", text, remedy, grade="seen", check=DUPLICATES_CHECK))
     for node, report in observed.reports.items():
         # `claimed_by` is the MAC address of the other host.  A router that does local proxy ARP, as in a
