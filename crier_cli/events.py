@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from crier.inspect.objects import Event
 from crier.inspect.reader import ReadOptions
 from crier_cli.common import tables
-from crier_cli.common.cluster import read_cluster, require_kinds
+from crier_cli.common.cluster import find_services_at, read_address, read_cluster, require_kinds
 from crier_cli.common.command import Command, run_subcommand
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
@@ -38,11 +39,21 @@ def main(argv: list[str]) -> int:
 
 
 async def show(command: Command) -> Exit:
-    cluster = await read_cluster(command, OPTIONS)
-    require_kinds(cluster, "events")
-    # The argument is called `service`, but can name any object.
+    # The argument is called `service`, but can name any object, or an address.
     about: str | None = command.options.service
-    events = [event for event in cluster.events if _is_about(event, about, command.service_namespace)]
+    address = read_address(about)
+    cluster = await read_cluster(
+        command, replace(OPTIONS, kinds=OPTIONS.kinds | {"services"}) if address else OPTIONS
+    )
+    require_kinds(cluster, "events")
+    if address:  # the Events that name it also show which Services had it before
+        services = find_services_at(cluster, address)
+        as_word = rf"(?<![\w.:]){re.escape(str(address))}(?![.:]?\w)"
+        events = [
+            each for each in cluster.events if each.about in services or re.search(as_word, each.message)
+        ]
+    else:
+        events = [event for event in cluster.events if _is_about(event, about, command.service_namespace)]
     if command.options.warnings:
         events = [event for event in events if event.type == "Warning"]
     if command.options.json:

@@ -1,4 +1,4 @@
-"""`crier pools`: shows how full the IPAddressPools are, and which Services use a pool.
+"""`crier pools`: shows how full the IPAddressPools are, and who has each address of a pool.
 
 It also lists the addresses that Crier avoids for a while, because an ARP probe has found another host there,
 and the nodes' own addresses that pools offer.
@@ -6,27 +6,30 @@ and the nodes' own addresses that pools offer.
 
 from __future__ import annotations
 
+import math
+from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from crier.diagnosis.checks.vip.all_vips import vip_lines
-from crier.diagnosis.lines import PoolLine, pool_lines
+from allocator.addresses.avoided import Risk
+from allocator.addresses.former_lease import read_reservations
+from allocator.addresses.table import AllocationTable
+from crier.diagnosis.lines import MAX_INT64, PoolLine, pool_lines
 from crier.diagnosis.observer import build_pool_index, read_node_entries
 from crier.inspect.cluster import ClusterState
-from crier.inspect.reader import ReadOptions
+from crier.kube.model.addresses import parse_valid_addresses
 from crier.policy.taken_addresses import merge_unexpired_taken, taken_expires_at
 from crier_cli.common import tables
-from crier_cli.common.cluster import read_cluster, require_kinds
+from crier_cli.common.allocation import OF_ALLOCATION, RangeLine, list_ranges, load_table
+from crier_cli.common.cluster import read_address, read_cluster, require_kinds
 from crier_cli.common.command import CliError, Command, run_subcommand
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
 from crier_cli.common.parsers import make_parser
 
-OPTIONS: Final = ReadOptions(
-    kinds=frozenset({"ipaddresspools", "services", "leases", "nodes"}), speakers=False
-)
+OPTIONS: Final = replace(OF_ALLOCATION, kinds=OF_ALLOCATION.kinds | {"ipaddresspools", "services"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +88,8 @@ class Pools:
     """The resources that could not be read, each with the reason."""
     node_addresses: tuple[NodeAddressLine, ...] = ()
     """The nodes' own addresses that the pools offer to Services."""
+    ranges: tuple[RangeLine, ...] = ()
+    """The state of all addresses of the named pool, or of the named address."""
 
 
 def main(argv: list[str]) -> int:
@@ -95,27 +100,66 @@ def main(argv: list[str]) -> int:
 async def show(command: Command) -> Exit:
     cluster = await read_cluster(command, OPTIONS)
     name: str | None = command.options.pool
-    pools = pool_lines(cluster) if name is None else (_find_pool(cluster, name),)
-    vips = [vip for vip in vip_lines(cluster) if name is None or vip.pool == name]
+    table = load_table(cluster, await read_reservations(command.api, command.namespace))
+    if address := read_address(name):
+        require_kinds(cluster, "ipaddresspools")
+        if (owner := table.pools.pool_containing(address)) is None:
+            raise CliError(Exit.NOT_FOUND, f"no IPAddressPool has {address}")
+        name = owner.name
+    lines = pool_lines(cluster) if name is None else (_find_pool(cluster, name),)
+    pools = [_count_free(line, table) for line in lines]
+    ranges = tuple(list_ranges(table, name, address)) if name else ()
     taken = [line for line in _list_taken(cluster) if name in (None, line.pool)]
     of_nodes = tuple(line for line in _list_node_addresses(cluster) if name in (None, line.pool))
-    addresses = [Address(vip.address, vip.pool, vip.services) for vip in vips]
-    result = Pools(list(pools), addresses, taken, dict(cluster.read_errors), of_nodes)
+    addresses = [each for each in _list_addresses(cluster, table) if name in (None, each.pool)]
+    result = Pools(pools, addresses, taken, dict(cluster.read_errors), of_nodes, ranges)
     command.print_result("Pools", result, partial(_render, now=cluster.read_at))
     return Exit.PARTIAL if cluster.read_errors else Exit.OK
 
 
+def _list_addresses(cluster: ClusterState, table: AllocationTable) -> Iterator[Address]:
+    holders = (
+        (ip, keys) for text, keys in cluster.services_by_vip.items() for ip in parse_valid_addresses([text])
+    )
+    for ip, keys in sorted(holders, key=lambda each: (each[0].version, int(each[0]))):
+        pool = table.pools.pool_that_may_allocate(ip)
+        yield Address(str(ip), pool.name if pool else "", tuple(keys))
+
+
+def _count_free(line: PoolLine, table: AllocationTable) -> PoolLine:
+    """Return the line without the reserved and skipped addresses, which the pool's status counts as free."""
+    free = Counter[str]()
+    for each in table.ranges_of(line.name):
+        free[f"IPv{each.version}"] += each.count_free() if each.risk is Risk.NONE else 0
+    # The status of a pool with DHCP counts the leases that it may still request.
+    families = tuple(
+        each
+        if each.origin and each.name == "IPv4"
+        else replace(each, available=min(MAX_INT64, free[each.name]))
+        for each in line.families
+    )
+    return replace(
+        line, families=families, available=min(MAX_INT64, sum(each.available for each in families))
+    )
+
+
 def _render(command: Command, result: Pools, now: float) -> None:
     command.print_table(tables.pools_table(result.pools))
-    if command.options.pool is not None:
-        rows = ((line.address, tables.comma_list(line.services)) for line in result.addresses)
-        command.print_table(Table("ADDRESS", "SERVICE", rows=rows))
+    if result.ranges:
+        rows = (_format_range(each, now) for each in result.ranges)
+        command.print_table(Table("ADDRESSES", "STATE", "NOTE", rows=rows))
     if result.node_addresses:
         command.print_table(_node_addresses_table(result.node_addresses))
-    if result.taken:
+    if result.taken and not result.ranges:
         command.print_table(_taken_table(result.taken, now))
     for plural, reason in result.gaps.items():
         command.say(f"cannot read {plural}: {reason}")
+
+
+def _format_range(line: RangeLine, now: float) -> tuple[str, str, str]:
+    until = f"for {math.ceil((line.until - now) / 60)} more min" if line.until else ""
+    note = ", ".join(filter(None, (*line.services, line.why, until)))
+    return line.first if line.first == line.last else f"{line.first}-{line.last}", line.state, note
 
 
 def _list_node_addresses(cluster: ClusterState) -> Iterator[NodeAddressLine]:

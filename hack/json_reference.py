@@ -21,6 +21,7 @@ from crier.diagnosis.overview import Overview
 from crier_cli import doctor, rebalance, simulate, undrain
 from crier_cli.check import command as check
 from crier_cli.check.preflight.result import Preflight
+from crier_cli.check.preview import Preview
 from crier_cli.drain import node_drain
 from crier_cli.drill.verdict import Drilled
 from crier_cli.events import Events
@@ -45,6 +46,7 @@ DOCUMENTS: Final[Mapping[str, tuple[str, type]]] = {
     "Rebalance": ("rebalance", rebalance.Rebalanced),
     "SupportBundle": ("support-bundle", SupportBundle),
     "Check": ("check", check.Checked),
+    "Preview": ("check --cluster FILE", Preview),
     "Preflight": ("check --cluster", Preflight),
 }
 """The subcommand and the class for each `kind`."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import difflib
 import re
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -82,8 +83,8 @@ class Checker:
         self.checked = self.seen = 0
         """The number of objects that concern Crier, and of all objects."""
         self._namespace, self._lb_class = namespace, lb_class
-        self._manifests = Manifests()
-        self._report = self._manifests.report
+        self.manifests = Manifests()
+        self._report = self.manifests.report
         self._secrets: dict[str, Secret] = {}
         self._old_configurations: list[tuple[Source, Remark]] = []
         """The ConfigMaps with which MetalLB was configured up to 0.12."""
@@ -96,8 +97,8 @@ class Checker:
             for document in read_documents(data):
                 self._add(file, document)
         except Unreadable as problem:
-            self._manifests.incomplete_kinds.update(_CONFIGURATION_KINDS)
-            self._manifests.findings.append(
+            self.manifests.incomplete_kinds.update(_CONFIGURATION_KINDS)
+            self.manifests.findings.append(
                 Finding(file, problem.line, "error", "", str(problem), problem.fix)
             )
 
@@ -105,24 +106,29 @@ class Checker:
         """Compare the objects with each other, and return all findings in the order of the lines."""
         pools = self._check_pools()
         self._check_configuration(pools)
-        ServiceChecker(self._manifests, pools).check()
+        ServiceChecker(self.manifests, pools).check()
         self._check_pins()
         if self._uses_frr_k8s:
-            for source in self._manifests.sources[api.BGP_PEERS].values():
-                self._manifests.warn(source, find_unsupported_failover(source.document, source.decoded))
+            for source in self.manifests.sources[api.BGP_PEERS].values():
+                self.manifests.warn(source, find_unsupported_failover(source.document, source.decoded))
         # If pools exist, the ConfigMap of an old MetalLB is only a leftover.
         for source, (line, cause, fix) in self._old_configurations:
             self._report(
-                source, cause, fix, error=not self._manifests.sources[api.IP_ADDRESS_POOLS], line=line
+                source, cause, fix, error=not self.manifests.sources[api.IP_ADDRESS_POOLS], line=line
             )
-        return sorted(set(self._manifests.findings))
+        return sorted(set(self.manifests.findings))
+
+    def list_errors(self) -> list[Finding]:
+        """Do the same as `finish`, but return only the errors that no object of a cluster can remove."""
+        self.manifests.incomplete_kinds.update(_CONFIGURATION_KINDS)
+        return [each for each in self.finish() if each.severity == "error"]
 
     def _check_pins(self) -> None:
         """Warn of each pin, unless a finding already says that it has no effect."""
-        known = {(each.file, each.line) for each in self._manifests.findings if NODE_ANNOTATION in each.cause}
-        for source in self._manifests.sources[api.SERVICES].values():
+        known = {(each.file, each.line) for each in self.manifests.findings if NODE_ANNOTATION in each.cause}
+        for source in self.manifests.sources[api.SERVICES].values():
             pins = (pin for pin in find_pin(source.document) if (source.file, pin.line) not in known)
-            self._manifests.warn(source, pins)
+            self.manifests.warn(source, pins)
 
     def _add(self, file: str, document: Any) -> None:
         """Check one YAML document, which may be an object, a list of objects, or a kind such as `List`."""
@@ -136,7 +142,7 @@ class Checker:
         source = Source(file, document, escape_and_cut(f"{kind} {name}".strip()))
         self.seen += bool(kind or version)
         if line := _find_second_object(document):
-            self._manifests.incomplete_kinds.update(_CONFIGURATION_KINDS)
+            self.manifests.incomplete_kinds.update(_CONFIGURATION_KINDS)
             self._report(source, "a second object starts here", "put a line with --- before it", line=line)
         elif kind.endswith("List") and "items" in document:
             self._add(file, document["items"])
@@ -144,12 +150,12 @@ class Checker:
             self._add_object(source, kind, version)
 
     def _add_object(self, source: Source, kind: str, version: str) -> None:
-        self._manifests.warn(source, find_useless_annotations(source.document, self._lb_class))
+        self.manifests.warn(source, find_useless_annotations(source.document, self._lb_class))
         self._old_configurations += [(source, each) for each in find_old_configuration(source.document)]
         resembles_metallb_group = re.match("metal+i?b", version.lower())
         lacks_group = kind in _CONFIGURATION_KINDS and "." not in version
         if resembles_metallb_group or lacks_group:
-            self._manifests.warn(source, find_variables(source.document))
+            self.manifests.warn(source, find_variables(source.document))
             self._add_configuration(source, kind, version)
         elif (version, kind) == ("v1", "Secret"):
             self._add_secret(source.document)
@@ -159,11 +165,11 @@ class Checker:
             self._decode(source, _CORE_KINDS[kind], "default")
         # A workload creates pods, as a Deployment does.  It is kept to check the egress SNAT of these pods.
         elif workload := read_workload(kind, source.document):
-            self._manifests.workloads.append((source, workload))
+            self.manifests.workloads.append((source, workload))
             self._uses_frr_k8s |= uses_frr_k8s(source.document)
         else:
             known_kinds = *_CORE_KINDS.values(), *_CONFIGURATION_KINDS.values()
-            self._manifests.warn(source, find_misspelled_type(source.document, known_kinds))
+            self.manifests.warn(source, find_misspelled_type(source.document, known_kinds))
 
     def _add_secret(self, document: Fields) -> None:
         # Only the keys count, because tools such as SOPS encrypt the values.
@@ -175,11 +181,17 @@ class Checker:
 
     def _add_service(self, source: Source) -> None:
         spec = get_mapping(source.document, "spec")
-        if (spec.get("loadBalancerClass") or "") != self._lb_class:
+        is_our_class = (spec.get("loadBalancerClass") or "") == self._lb_class
+        if not is_our_class or spec.get("type") != "LoadBalancer":
+            with suppress(DecodeError):
+                document = self._apply_server_defaults(source.document, api.SERVICES, "default")
+                service = Service.decode(msgspec.json.encode(document))
+                self.manifests.other_services[service.key] = service
+        if not is_our_class:
             return
-        self._manifests.warn(source, find_service_mistakes(source.document))
+        self.manifests.warn(source, find_service_mistakes(source.document))
         if spec.get("type") == "LoadBalancer":
-            self._manifests.warn(source, find_variables(source.document))
+            self.manifests.warn(source, find_variables(source.document))
             self._decode(source, api.SERVICES, "default")
 
     def _add_configuration(self, source: Source, kind: str, version: str) -> None:
@@ -217,16 +229,16 @@ class Checker:
         try:
             source.decoded = _DECODERS[resource](msgspec.json.encode(document))
         except DecodeError as problem:
-            self._manifests.incomplete_kinds.add(resource.kind)
+            self.manifests.incomplete_kinds.add(resource.kind)
             self._report(source, *_explain_decode_error(str(problem)))
             return False
         name = source.decoded.name
         if not _NAME.fullmatch(name):
-            self._manifests.incomplete_kinds.add(resource.kind)
+            self.manifests.incomplete_kinds.add(resource.kind)
             self._report(source, "metadata.name: the name is invalid", "use only a-z, 0-9, - and .")
             return False
         key = source.decoded.key if resource is api.SERVICES else name
-        first = self._manifests.sources[resource].setdefault(key, source)
+        first = self.manifests.sources[resource].setdefault(key, source)
         if first is not source and resource.namespaced and first.decoded.key == source.decoded.key:
             fix = "rename one; if it is a patch, check the result: kustomize build | crier check -"
             error = source.has_namespace or resource is not api.SERVICES  # each can get another namespace
@@ -283,29 +295,29 @@ class Checker:
 
     def _check_pools(self) -> tuple[Pool, ...]:
         """Report invalid and overlapping pools, and return the valid ones."""
-        sources = self._manifests.sources[api.IP_ADDRESS_POOLS]
-        pools, problems = read_pools(self._manifests.decoded(api.IP_ADDRESS_POOLS))
+        sources = self.manifests.sources[api.IP_ADDRESS_POOLS]
+        pools, problems = read_pools(self.manifests.decoded(api.IP_ADDRESS_POOLS))
         for name, cause, overlapped_pool in problems:
             fix = _FIX_FIELD
             if overlapped_pool:
                 fix = f"remove these addresses here or at {sources[overlapped_pool].place}"
             else:
-                self._manifests.incomplete_kinds.add(api.IP_ADDRESS_POOLS.kind)
+                self.manifests.incomplete_kinds.add(api.IP_ADDRESS_POOLS.kind)
             self._report(sources[name], cause, fix)
         for pool in pools:
             source = sources[pool.name]
-            self._manifests.warn(source, find_useless_gateways(source.document, source.decoded, pool))
+            self.manifests.warn(source, find_useless_gateways(source.document, source.decoded, pool))
         return pools
 
     def _check_configuration(self, pools: tuple[Pool, ...]) -> None:
         """Report mistakes between pools, advertisements, BGP peers and their Secrets."""
-        by_kind = {resource: self._manifests.decoded(resource) for resource in DECODERS}
+        by_kind = {resource: self.manifests.decoded(resource) for resource in DECODERS}
         # Advertisements contradict each other only on a node that both select.
         objects = ConfigObjects.of(by_kind | {api.NODES: by_kind[api.NODES] or (Node(name="any"),)})
         for mistake in validate(objects, PoolIndex(pools)):
-            source = self._manifests.sources[mistake.resource][mistake.name]
+            source = self.manifests.sources[mistake.resource][mistake.name]
             if kind := mistake.missing:  # it names an object of this kind that the input lacks
-                error = self._manifests.has_all_objects_of(_CONFIGURATION_KINDS[kind])
+                error = self.manifests.has_all_objects_of(_CONFIGURATION_KINDS[kind])
                 fix = f"correct the name, or add the {kind}" if error else _FIX_ELSEWHERE
                 self._report(source, mistake.text, fix, error=error)
             else:
@@ -317,7 +329,7 @@ class Checker:
             if peer.blocked and f"{self._namespace}/{peer.password_secret}" in self._secrets:
                 cause = f"spec.passwordSecret: {peer.waiting[-1].splitlines()[0].strip()}"
                 fix = f"give the Secret the type {BASIC_AUTH} and the key password"
-                self._report(self._manifests.sources[api.BGP_PEERS][peer.name], cause, fix)
+                self._report(self.manifests.sources[api.BGP_PEERS][peer.name], cause, fix)
 
 
 def _explain_decode_error(cause: str) -> tuple[str, str]:

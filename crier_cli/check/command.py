@@ -1,8 +1,8 @@
 """`crier check FILE...`: finds mistakes in manifests before they are applied, without a cluster.
 
 This module reads the files, directories or standard input, passes them to a `Checker`, and prints each
-finding with its file and line.  With --cluster, the subcommand instead predicts a migration from MetalLB
-(`preflight/`).
+finding with its file and line.  With --cluster, it says what the files would change in the cluster
+(`preview.py`), or without files what a migration from MetalLB would (`preflight/`).
 """
 
 from __future__ import annotations
@@ -11,22 +11,30 @@ import argparse
 import gc
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import TypeAlias
 
+from allocator.addresses.former_lease import read_reservations
 from crier.ops.text import escape_and_cut
 from crier_cli.check.checker import Checker
 from crier_cli.check.documents import MAX_BYTES
 from crier_cli.check.manifests import Finding
-from crier_cli.check.preflight.command import check_cluster
-from crier_cli.common.command import print_document, run_subcommand
+from crier_cli.check.preflight.command import show_preflight
+from crier_cli.check.preflight.snapshot import read_snapshot
+from crier_cli.check.preview import Preview, compute_preview
+from crier_cli.common.allocation import OF_ALLOCATION
+from crier_cli.common.cluster import read_cluster
+from crier_cli.common.command import CliError, Command, print_document, run_subcommand
 from crier_cli.common.connection_flags import has_connection_flags
 from crier_cli.common.exit_status import Exit
-from crier_cli.common.flags import Parser
 from crier_cli.common.output import Output
 from crier_cli.common.parsers import make_parser
 from crier_cli.common.streams import MAX_TEXT
+
+Files: TypeAlias = list[tuple[str, bytes]]
 
 
 def _find_files(path: Path) -> Iterator[Path]:
@@ -40,14 +48,14 @@ def _find_files(path: Path) -> Iterator[Path]:
             yield from _find_files(each)
 
 
-def _read_all(checker: Checker, names: list[str]) -> None:
-    """Pass the named files, directories and standard input to the checker.  Raises OSError."""
+def _read_all(names: list[str]) -> Iterator[tuple[str, bytes]]:
+    """Yield the name and the content of the named files, directories and standard input.  Raises OSError."""
     files = {file.resolve(): file for name in names if name != "-" for file in _find_files(Path(name))}
     for file in files.values():
         with file.open("rb") as stream:
-            checker.read(str(file), stream.read(MAX_BYTES + 1))  # one more shows that it is too large
+            yield str(file), stream.read(MAX_BYTES + 1)  # one more shows that it is too large
     if "-" in names and sys.stdin:
-        checker.read("-", sys.stdin.buffer.read(MAX_BYTES + 1))
+        yield "-", sys.stdin.buffer.read(MAX_BYTES + 1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,40 +75,80 @@ class Checked:
 def main(argv: list[str]) -> int:
     flags = make_parser("check")
     options = flags.parse_intermixed_args(argv)
-    if options.cluster == bool(options.files):
-        flags.error("give either FILE|DIR|- or --cluster")
-    if options.cluster:
-        return run_subcommand(options, flags.prog, check_cluster)
-    if has_connection_flags(options):
+    if not options.cluster and not options.files:
+        flags.error("give FILE|DIR|-, --cluster, or both")
+    if not options.cluster and has_connection_flags(options):
         flags.error("--kubeconfig, --context and the like have no effect without --cluster")
-    return _check_files(flags, options)
-
-
-def _check_files(flags: Parser, options: argparse.Namespace) -> int:
-    checker = Checker(options.namespace, options.lb_class or "")
-    gc.disable()  # the garbage collector would scan the objects again and again, and free nothing
     try:
-        _read_all(checker, options.files)
-        findings = checker.finish()
+        files = list(_read_all(options.files))
     except OSError as error:
         flags.error(f"cannot read {error.filename or '-'}: {error.strerror}")
+    gc.disable()  # the garbage collector would scan the objects again and again, and free nothing
+    try:
+        if options.cluster:
+            return run_subcommand(options, flags.prog, partial(_check_cluster, files))
+        return _check_files(options, files)
     finally:
         gc.enable()
-    # `seen` counts all Kubernetes objects, and `checked` those that concern Crier.
-    if not checker.seen and not findings:  # in a pipe, the shell hides that the first command has failed
+
+
+def _parse(options: argparse.Namespace, files: Files, lb_class: str) -> Checker:
+    checker = Checker(options.namespace, lb_class)
+    for name, data in files:
+        checker.read(name, data)
+    # In a pipe, the shell hides that the first command has failed.  `seen` counts all Kubernetes objects.
+    if options.files and not checker.seen and not checker.manifests.findings:
         fix = "check the path, or the command that prints the manifests"
-        findings = [Finding(options.files[0], 1, "error", "", "there is no Kubernetes object", fix)]
+        empty = Finding(options.files[0], 1, "error", "", "there is no Kubernetes object", fix)
+        checker.manifests.findings.append(empty)
+    return checker
+
+
+def _print_findings(out: Output, findings: Iterable[Finding]) -> None:
+    for each in findings:
+        parts = (f"{each.file}:{each.line}", each.severity, each.object, each.cause)
+        heading = escape_and_cut(": ".join(filter(None, parts)), MAX_TEXT)
+        out.write(f"{heading}\n  -> {escape_and_cut(each.fix)}\n")
+
+
+def _check_files(options: argparse.Namespace, files: Files) -> int:
+    checker = _parse(options, files, options.lb_class or "")
+    findings = checker.finish()
     counts = Counter(finding.severity for finding in findings)
     out = Output(sys.stdout)
     if options.json:
         result = Checked(checker.checked, counts["error"], counts["warning"], findings)
         print_document("Check", result, as_yaml=options.yaml)
     else:
-        for each in findings:
-            parts = (f"{each.file}:{each.line}", each.severity, each.object, each.cause)
-            heading = escape_and_cut(": ".join(filter(None, parts)), MAX_TEXT)
-            out.write(f"{heading}\n  -> {escape_and_cut(each.fix)}\n")
+        _print_findings(out, findings)
         out.say(
             f"objects checked: {checker.checked}, errors: {counts['error']}, warnings: {counts['warning']}"
         )
     return Exit.WRONG if counts["error"] else Exit.OK
+
+
+async def _check_cluster(files: Files, command: Command) -> Exit:
+    options, snapshot = command.options, await read_snapshot(command.api, command.namespace)
+    if not options.files and not snapshot.runs_crier:
+        return show_preflight(command, snapshot)
+    if not snapshot.workloads and not snapshot.configuration.pools:
+        raise CliError(Exit.NOT_FOUND, f"Crier is not in {command.namespace}: name its namespace with -n")
+    lb_class = snapshot.lb_class if options.lb_class is None else options.lb_class
+    cluster = await read_cluster(command, OF_ALLOCATION)
+    reservations = await read_reservations(command.api, command.namespace)
+    result = compute_preview(snapshot, cluster, reservations, _parse(options, files, lb_class), lb_class)
+    command.print_result("Preview", result, _show_preview)
+    return (
+        Exit.WRONG if result.findings or any(each.change != "gains" for each in result.changes) else Exit.OK
+    )
+
+
+def _show_preview(command: Command, result: Preview) -> None:
+    _print_findings(command.out, result.findings)
+    for title in result.deletions:
+        command.say(f"Helm would delete {title}.")
+    for change in result.changes:
+        command.say(str(change))
+    for service, why in result.pending.items():
+        command.say(f"{service} would get no address: {why}")
+    command.say(f"{len(result.changes)} of {result.services} Services would change.")

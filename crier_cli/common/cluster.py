@@ -16,6 +16,8 @@ from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
+from crier.kube.model.addresses import Address, parse_valid_addresses
+from crier.kube.model.annotations import LOAD_BALANCER_IPS
 from crier_cli.common.command import CliError, Command
 from crier_cli.common.exit_status import Exit
 
@@ -60,6 +62,24 @@ def require_kinds(cluster: ClusterState, *plurals: str) -> None:
         if plural in cluster.read_errors:
             status = Exit.FORBIDDEN if plural in cluster.forbidden_kinds else Exit.WRONG
             raise CliError(status, f"cannot read {plural}: {cluster.read_errors[plural]}")
+
+
+def read_address(argument: str | None) -> Address | None:
+    """Return the address that an argument names, or None.  -n may have put a namespace before it."""
+    return next(iter(parse_valid_addresses([(argument or "").rpartition("/")[2]])), None)
+
+
+def find_services_at(cluster: ClusterState, address: Address) -> list[str]:
+    """Return the Services that have an address, or else those that request it."""
+    services = sorted(cluster.services.items())
+    if holders := [key for key, each in services if address in parse_valid_addresses(each.ingress_ips)]:
+        return holders
+    requests = (
+        (key, each.metallb_annotation(LOAD_BALANCER_IPS) or each.load_balancer_ip) for key, each in services
+    )
+    return [
+        key for key, text in requests if address in parse_valid_addresses(map(str.strip, text.split(",")))
+    ]
 
 
 def has_missing_data(cluster: ClusterState) -> bool:

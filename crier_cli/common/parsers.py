@@ -66,7 +66,9 @@ def _status() -> Parser:
 
 def _why() -> Parser:
     flags = subcommand_parser("why")
-    flags.add_argument("service", metavar="[NAMESPACE/]SERVICE", help="the Service to test")
+    flags.add_argument(
+        "service", metavar="[NAMESPACE/]SERVICE|ADDRESS", help="the Service to test, or its address"
+    )
     flags.add_argument("--all", action="store_true", help="show every step, the nodes and the Events")
     flags.add_argument(
         "--lan",
@@ -145,14 +147,24 @@ def _doctor() -> Parser:
 
 def _events() -> Parser:
     flags = subcommand_parser("events")
-    flags.add_argument("service", nargs="?", metavar="[NAMESPACE/]NAME", help="only Events about this object")
+    flags.add_argument(
+        "service",
+        nargs="?",
+        metavar="[NAMESPACE/]NAME|ADDRESS",
+        help="only Events about this object or address",
+    )
     flags.add_argument("--warnings", action="store_true", help="only Events of type Warning")
     return flags
 
 
 def _pools() -> Parser:
     flags = subcommand_parser("pools")
-    flags.add_argument("pool", nargs="?", metavar="POOL", help="only this pool, with its allocated addresses")
+    flags.add_argument(
+        "pool",
+        nargs="?",
+        metavar="POOL|ADDRESS",
+        help="say who has each address of this pool, or this address",
+    )
     return flags
 
 
@@ -221,10 +233,14 @@ def _check() -> Parser:
     flags = subcommand_parser("check")
     flags.add_argument("files", nargs="*", metavar="FILE|DIR|-", help="YAML or JSON; - is standard input")
     flags.add_argument(
-        "--cluster", action="store_true", help="say what would change if Crier replaced MetalLB; only reads"
+        "--cluster",
+        action="store_true",
+        help="say what the files, or a migration from MetalLB, would change in the cluster; only reads",
     )
     flags.add_argument(
-        "--lb-class", metavar="NAME", help="the controller's --lb-class; default with --cluster: MetalLB's"
+        "--lb-class",
+        metavar="NAME",
+        help="the controller's --lb-class; default with --cluster: the present one",
     )
     return flags
 

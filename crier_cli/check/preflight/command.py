@@ -16,27 +16,19 @@ from crier.ops.text import escape_and_cut, short_list
 from crier_cli.check.preflight.announcements import Announcement
 from crier_cli.check.preflight.managers import Tool
 from crier_cli.check.preflight.result import Preflight, compute_preflight
-from crier_cli.check.preflight.snapshot import read_snapshot
+from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.common.command import CliError, Command
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
 
-_PHRASES: Final = {
-    "loses": "would lose {before}",
-    "moves": "would change from {before} to {after}",
-    "gains": "would get {after}",
-    "unannounced": "would keep {before}, but not be announced",
-}
-"""The words for each kind of change of a Service's addresses."""
 _MAX_ROWS: Final = 10
 """Number of Services in the table without `-o wide`."""
 _MAX_LINE: Final = 1 << 20
 """Limit for a line of the steps, in characters.  A line that is cut would be another command."""
 
 
-async def check_cluster(command: Command) -> Exit:
-    """Read the cluster, print the preflight's result, and return the exit status.  Changes nothing."""
-    snapshot = await read_snapshot(command.api, command.namespace)
+def show_preflight(command: Command, snapshot: Snapshot) -> Exit:
+    """Print the preflight's result, and return the exit status.  Changes nothing."""
     if not snapshot.workloads and not snapshot.configuration.pools:
         # `misplaced` are the pools, advertisements and peers in other namespaces.
         other_namespaces = short_list(sorted({name.namespace for name in snapshot.surroundings.misplaced}))
@@ -79,12 +71,7 @@ def _show_changes(command: Command, result: Preflight) -> None:
     else:
         command.say(f"No Service would change ({count} checked).")
     for each in result.changes:
-        # An entry of the status that has a host name instead of an address is "".
-        gone = [address or "a host name" for address in each.before if address not in each.after]
-        phrase = _PHRASES[each.change].format(
-            before=", ".join(gone or each.before), after=", ".join(each.after)
-        )
-        command.say(f"{each.service} {phrase}: {each.why}")
+        command.say(str(each))
 
 
 def _show_announcements(command: Command, result: Preflight) -> None:

@@ -1,4 +1,4 @@
-"""Predicts which addresses the Services have after a migration from MetalLB to Crier.  Does no I/O.
+"""Predicts which addresses the Services have after a migration from MetalLB, or after an edit.  No I/O.
 
 For `crier check --cluster`, this module runs the allocator of Crier's controller on a copy of the cluster's
 Services, and compares the addresses before and after.  The allocator does no I/O either: `reconcile` returns
@@ -8,29 +8,36 @@ the `writes` to Services' statuses, and the Events, that the controller would se
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Literal
+from typing import Final, Literal
 
 from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD
 from allocator.addresses.reconcile import Allocator
 from allocator.addresses.status_write import addresses_in_status
 from allocator.events import ServiceEvent
-from allocator.steps import run_at_once
+from crier.inspect.cluster import ClusterState
 from crier.kube.model.addresses import Address
 from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION
-from crier.kube.model.pool import read_pools
+from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service
-from crier.policy.cluster_networks import find_pod_ranges, find_subnet_addresses
-from crier.policy.node_addresses import find_node_addresses
 from crier.policy.node_entries import find_node_entries
-from crier.policy.other_hosts import AddressUser, find_other_hosts
+from crier.policy.other_hosts import AddressUser
 from crier_cli.check.preflight.snapshot import Snapshot
+from crier_cli.common.allocation import configure
+
+_PHRASES: Final = {
+    "loses": "would lose {before}",
+    "moves": "would change from {before} to {after}",
+    "gains": "would get {after}",
+    "unannounced": "would keep {before}, but not be announced",
+}
+"""The words for each kind of change of a Service's addresses."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceChange:
-    """A Service whose clients would notice the migration."""
+    """A Service whose clients would notice the migration or the edit."""
 
     service: str
     """The Service, as `namespace/name`."""
@@ -41,9 +48,17 @@ class ServiceChange:
     before: tuple[str, ...]
     """Its addresses now."""
     after: tuple[str, ...]
-    """Its addresses after the migration."""
+    """Its addresses afterwards."""
     why: str
     """The reason for the change."""
+
+    def __str__(self) -> str:
+        # An entry of the status that has a host name instead of an address is "".
+        gone = [address or "a host name" for address in self.before if address not in self.after]
+        phrase = _PHRASES[self.change].format(
+            before=", ".join(gone or self.before), after=", ".join(self.after)
+        )
+        return f"{self.service} {phrase}: {self.why}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,70 +66,59 @@ class Allocation:
     """The Services after the controller has written all its decisions."""
 
     services: Mapping[str, Service]
+    pools: PoolIndex
+    """The pools in use, with their addresses from the LAN."""
     hosts: Mapping[Address, AddressUser]
     """The addresses of nodes and other hosts, which Crier never announces."""
     changes: Mapping[str, ServiceChange]
     """The Services whose addresses change."""
+    refusals: Mapping[str, str]
+    """Why each Service that stays without an address gets none."""
+
+    def add_outages(
+        self, outages: Iterable[tuple[str, str]], before: Mapping[str, Service]
+    ) -> dict[str, ServiceChange]:
+        """Return `changes`, and the Services for which `outages` says why they would not be announced."""
+        changes = dict(self.changes)
+        for key, why in outages:
+            change, after = changes.get(key), self.services[key].ingress_ips
+            # An outage matters more than a gained address, but does not replace a lost or changed one.
+            if why and (change is None or change.change == "gains"):
+                changes[key] = ServiceChange(key, "unannounced", before[key].ingress_ips, after, why)
+            elif why and change and after:
+                changes[key] = replace(change, why=f"{change.why}; then {why}")
+        return dict(sorted(changes.items()))
 
 
 def forecast_addresses(snapshot: Snapshot, lb_class: str) -> Allocation:
-    """Return the Services as Crier's controller would leave them, if it serves the loadBalancerClass
-    `lb_class`.
-    """
-    allocator = _make_allocator(snapshot, lb_class)
-    final_services, events = _apply_all_writes(allocator, snapshot.services)
-    changes: dict[str, ServiceChange] = {}
-    for key, service in snapshot.services.items():
-        before, after = service.ingress_ips, final_services[key].ingress_ips
-        old, new = set(addresses_in_status(service)), set(addresses_in_status(final_services[key]))
-        # The Service keeps all its addresses, and gets more.
-        if old < new:
-            why = "it waits for an address, and Crier finds one"
-            changes[key] = ServiceChange(key, "gains", before, after, why)
-        # The lengths differ if the status loses an entry that is no IP address, such as a host name.
-        elif old != new or len(before) != len(after):
-            why = _explain(events[key])
-            changes[key] = ServiceChange(key, "moves" if new - old else "loses", before, after, why)
-    return Allocation(final_services, allocator.table.avoided.hosts, changes)
-
-
-def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:
-    """Return an allocator that knows what the API shows, but nothing that Crier's pods on the nodes report
-    later.
-    """
+    """Return the Services as Crier's controller would leave them after a migration."""
     objects = snapshot.configuration
+    cluster = ClusterState(
+        namespace=snapshot.namespace,
+        read_at=0.0,
+        nodes={each.name: each for each in objects.nodes},
+        peers=objects.peers,
+    )
     allocator = Allocator(lb_class=lb_class, namespace=snapshot.namespace)
-    pools, problems = read_pools(objects.pools)
-    faulty_pools = {problem.name for problem in problems}
-    run_at_once(allocator.use_pools_in_steps(pools, faulty_pools, now=0.0))
     allocator.set_namespaces(snapshot.namespace_labels)
-    # Each `()` and `None` below takes the place of the Leases in which Crier's pods describe their nodes.
-    allocator.set_node_addresses(
-        {**find_other_hosts((), objects.peers), **find_node_addresses(objects.nodes, ())}
-    )
-    # Node entries are the nodes' own addresses that a pool lists, so that Services may use them.
+    configure(allocator, cluster, *read_pools(objects.pools))
+    # None: no speaker has reported the ports of its node yet, which must not count as an obstacle.
     allocator.set_node_entries(find_node_entries(allocator.table.pools, objects.nodes, None, objects.peers))
-    # These addresses are allocated last: pod CIDRs, and network and broadcast addresses.  The `{}` would have
-    # those for which another host has replied to an ARP probe, which only Crier's pods can know.
-    allocator.set_suspect_addresses(
-        find_pod_ranges(objects.nodes), find_subnet_addresses(objects.nodes, ()), {}
-    )
-    return allocator
+    return run_allocator(allocator, snapshot.services, snapshot.services, 0.0)
 
 
-def _apply_all_writes(
-    allocator: Allocator, given: Mapping[str, Service]
-) -> tuple[dict[str, Service], dict[str, list[ServiceEvent]]]:
+def run_allocator(
+    allocator: Allocator, given: Mapping[str, Service], changed: Collection[str], now: float
+) -> Allocation:
     """Apply the allocator's writes to a copy of the Services, until it has no more.
 
-    A second round skips ahead in time, to when a Service loses an address that is in no pool.  Return the
-    Services, and the Events that each would get.
+    A second round skips ahead in time, to when a Service loses an address that is in no pool.
     """
-    services, changed = dict(given), set(given)
+    services, written = dict(given), set[str]()
     events: dict[str, list[ServiceEvent]] = defaultdict(list)
-    for now in (0.0, POOL_REMOVAL_GRACE_PERIOD):
+    for at in (now, now + POOL_REMOVAL_GRACE_PERIOD):
         while True:
-            plan = allocator.reconcile(services, changed, now=now)
+            plan = allocator.reconcile(services, changed, now=at)
             for event in plan.events:
                 events[event.service].append(event)
             for write in plan.writes:
@@ -126,16 +130,37 @@ def _apply_all_writes(
                     UNTRIED_ANNOTATION: write.untried,
                 }
                 services[write.service] = replace(
-                    service, ingress_ips=write.addresses, annotations=annotations
+                    service, ingress_ips=write.addresses, proxied_ips=(), annotations=annotations
                 )
                 allocator.confirm_write(write.service)
-            changed = {write.service for write in plan.writes}
-            if not changed:
+                written.add(write.service)
+            # Only a dual-stack Service can get more in a further pass of its own.
+            changed = [write.service for write in plan.writes if len(services[write.service].cluster_ips) > 1]
+            if not plan.writes:
                 break
-    return services, events
+    changes = (_compare(given[key], services[key], events[key]) for key in written)
+    refusals = {
+        key: each.why for key in events for each in events[key] if each.why and not services[key].ingress_ips
+    }
+    return Allocation(
+        services,
+        allocator.table.pools,
+        allocator.table.avoided.hosts,
+        {each.service: each for each in changes if each},
+        refusals,
+    )
 
 
-def _explain(events: Iterable[ServiceEvent]) -> str:
-    """Return the reason in the first Event about a Service's address.  A warning of a typo is no reason."""
+def _compare(before: Service, after: Service, events: Iterable[ServiceEvent]) -> ServiceChange | None:
+    old, new = set(addresses_in_status(before)), set(addresses_in_status(after))
+    texts = before.ingress_ips, after.ingress_ips
+    if old < new:  # the Service keeps all its addresses, and gets more
+        return ServiceChange(before.key, "gains", *texts, "it waits for an address, and Crier finds one")
+    # The lengths differ if the status loses an entry that is no IP address, such as a host name.
+    if old == new and len(before.ingress_ips) == len(after.ingress_ips):
+        return None
+    # The first Event about its address has the reason.  A warning of a typo is none.
     reasons = (each.why or each.message for each in events if each.reason != "UnknownAnnotation")
-    return next(reasons, "its status does not match the address, pool or IP families that it asks for")
+    why = next(reasons, "it asks for another address, pool or IP family, or returns to a former address")
+    why = why.rpartition("will attempt for new IP assignment: ")[2]
+    return ServiceChange(before.key, "moves" if new - old else "loses", *texts, why)

@@ -18,7 +18,6 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from crier.election.candidates import ServiceOptions
-from crier.inspect.objects import read_flag_value
 from crier.inspect.surroundings import WEBHOOKS
 from crier.kube.model.endpoints import has_usable_endpoint
 from crier.kube.model.service import Service
@@ -77,10 +76,7 @@ class Preflight:
 
 def compute_preflight(snapshot: Snapshot, lb_class: str | None) -> Preflight:
     """Return the preflight's result.  `lb_class`: the loadBalancerClass that Crier will serve."""
-    if lb_class is None:  # use that of MetalLB's controller, or else of its speakers
-        lb_class = (
-            read_flag_value(snapshot.main_workload.arguments, "lb-class") if snapshot.main_workload else ""
-        )
+    lb_class = snapshot.lb_class if lb_class is None else lb_class
     metallb = MetallbSetup.read(snapshot, lb_class)
     migration = plan_migration(snapshot, metallb, lb_class)
     comparison = _Comparison(snapshot, metallb, forecast_addresses(snapshot, lb_class), lb_class)
@@ -168,14 +164,8 @@ class _Comparison:
         self, announcements: Sequence[ServiceAnnouncement], speakers: CrierSpeakers
     ) -> dict[str, ServiceChange]:
         """Return the Services whose addresses would change, or that would no longer be announced."""
-        changes = dict(self.allocation.changes)
-        for each in announcements:
-            change = changes.get(each.service)
-            # An outage matters more than a gained address, but does not replace a lost or changed one.
-            if (change is None or change.change == "gains") and (why := find_outage(each, speakers)):
-                before, after = each.before.addresses, each.after.addresses
-                changes[each.service] = ServiceChange(each.service, "unannounced", before, after, why)
-        return dict(sorted(changes.items()))
+        outages = ((each.service, find_outage(each, speakers)) for each in announcements)
+        return self.allocation.add_outages(outages, self._snapshot.services)
 
     def report_need_for_steps(
         self, with_guide: SpeakerSetup, changes: Mapping[str, ServiceChange]

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from allocator.config.validation import DECODERS, ConfigObjects
+from crier.inspect.objects import read_flag_value
 from crier.inspect.surroundings import ObjectName, Surroundings, read_surroundings
 from crier.kube import resources
 from crier.kube.client import Api
@@ -56,6 +57,15 @@ class Snapshot:
     """
     inventory: Inventory = field(default_factory=Inventory)
     """The objects of MetalLB's release, which Helm, Flux or Argo CD may prune; empty for other installers."""
+
+    @property
+    def lb_class(self) -> str:
+        """The loadBalancerClass of the controller, or else of the speakers."""
+        return read_flag_value(self.main_workload.arguments, "lb-class") if self.main_workload else ""
+
+    @property
+    def runs_crier(self) -> bool:
+        return bool(self.workloads) and all(each.runs_crier for each in self.workloads.values())
 
     @property
     def main_workload(self) -> Workload | None:
@@ -113,7 +123,9 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
         pods=await read(resources.PODS, Pod.decode),
         further_workloads=tuple(each for each in by_length if each is not workloads[each.component]),
         related=related,
-        inventory=await read_inventory(api, bundle) if bundle else Inventory(),
+        inventory=await read_inventory(api, bundle)
+        if bundle and not all(each.runs_crier for each in workloads.values())
+        else Inventory(),
     )
 
 

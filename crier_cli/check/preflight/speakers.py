@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Final, Self
 
 from crier.election.candidates import (
@@ -26,6 +27,7 @@ from crier.election.candidates import (
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service, parse_status_addresses
 from crier.election.reasons import NotAnnounceable, ServedByNode
 from crier.kube.model.addresses import Address
+from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.endpoints import Endpoint, EndpointSlice, has_usable_endpoint
 from crier.kube.model.node import Node
 from crier_cli.check.preflight.announcements import Announcement, Route
@@ -96,7 +98,8 @@ class CrierSpeakers:
         nodes = {
             each.name: replace(each, without_speaker=each.name not in setup.nodes) for each in objects.nodes
         }
-        configuration, _ = Configuration.read(objects.pools, objects.l2_advertisements)
+        advertisements, _ = read_l2_advertisements(objects.l2_advertisements)
+        configuration = Configuration.of(allocation.pools.pools.values(), advertisements)
         # The planners' input, with the assumed endpoints.  `allocation` has the Services with their predicted
         # addresses, and the addresses of other `hosts`.  During a migration, Crier elects by MetalLB's hash.
         self._view = ClusterView(
@@ -109,17 +112,26 @@ class CrierSpeakers:
         )
         self._slices = slices
         """The EndpointSlices of the Services that have a ready or serving pod."""
-        # The node name "" affects only the interfaces in the result, which are not compared.
-        self._with_real_endpoints = plan(replace(self._view, slices=slices), "", setup.options)
-        self._with_assumed_endpoints = plan(self._view, "", setup.options)
-        planned = self._with_real_endpoints.services.values()
-        self._services_per_address = Counter(address for each in planned for address in each.addresses)
-        """The number of Services that have each address."""
+        self._options = setup.options
         secrets = None  # the BGP passwords are not read
         bgp = BgpObjects(
             objects.peers, objects.bgp_advertisements, objects.profiles, objects.communities, secrets
         )
         self._groups = list(self._plan_routes(bgp, configuration, setup)) if bgp.peers else []
+
+    @cached_property
+    def _with_real_endpoints(self) -> L2Plan:
+        # The node name "" affects only the interfaces in the result, which are not compared.
+        return plan(replace(self._view, slices=self._slices), "", self._options)
+
+    @cached_property
+    def _with_assumed_endpoints(self) -> L2Plan:
+        return plan(self._view, "", self._options)
+
+    @cached_property
+    def _services_per_address(self) -> Counter[str]:
+        served = (each for each in self._view.services.values() if each.is_served_by(self._options.lb_class))
+        return Counter(str(address) for each in served for address in parse_status_addresses(each) or ())
 
     def _plan_routes(
         self, bgp: BgpObjects, configuration: Configuration, setup: SpeakerSetup

@@ -416,7 +416,7 @@ def test_only_a_server_side_installation_first_releases_the_ca_bundle(operation,
     assert [(guard["value"], removal["path"]) for guard, removal in patches] == removed  # `writer`, if any
 
 
-@pytest.mark.parametrize("arguments", [(), ("--cluster", "a.yaml"), ("--context=prod", "a.yaml")])
+@pytest.mark.parametrize("arguments", [(), ("--context=prod", "a.yaml")])
 def test_it_checks_either_files_or_the_cluster(arguments):
     kubeconfig = "/nonexistent"  # the arguments are refused before it is read
     finished = crier(kubeconfig, "check", *arguments)

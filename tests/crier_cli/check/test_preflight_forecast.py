@@ -11,7 +11,6 @@ addresses or be announced no longer.  Otherwise it is PARTIAL if a kind of objec
 import io
 from argparse import Namespace
 from dataclasses import replace
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -142,8 +141,8 @@ OUTPUTS = {
 
 
 @pytest.mark.parametrize(("services", "cluster", "status", "words"), OUTPUTS.values(), ids=OUTPUTS)
-async def test_the_output_and_the_exit_status_tell_the_result(services, cluster, status, words, monkeypatch):
-    monkeypatch.setattr(command, "read_snapshot", AsyncMock(return_value=snapshot(*services, **cluster)))
+def test_the_output_and_the_exit_status_tell_the_result(services, cluster, status, words):
     options, stream = Namespace(namespace=SYSTEM, lb_class=None, json=False), io.StringIO()
-    assert await command.check_cluster(Command(options, api=None, pods=None, out=Output(stream))) is status
+    running = Command(options, api=None, pods=None, out=Output(stream))
+    assert command.show_preflight(running, snapshot(*services, **cluster)) is status
     assert words in " ".join(stream.getvalue().split())

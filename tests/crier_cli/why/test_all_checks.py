@@ -125,12 +125,12 @@ def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[comma
     ]
     explanation = command.explain(state, service, {}, own)
 
-    async def examine(_: object) -> command.Explanation:
+    async def examine(*_: object) -> command.Explanation:
         await trio.lowlevel.checkpoint()
         return explanation
 
     monkeypatch.setattr(command, "_test_service", examine)
-    silent = SimpleNamespace(print_result=lambda *_: None, options=SimpleNamespace(all=False))
+    silent = SimpleNamespace(print_result=lambda *_: None, options=SimpleNamespace(all=False, service="web"))
     return explanation, trio.run(command.show, silent)  # `show` returns the exit status
 
 
