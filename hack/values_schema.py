@@ -78,6 +78,7 @@ VARIABLE: Final = {
 ITEMS: Final = {
     "thresholds": THRESHOLD,
     "pools": POOL_NAME,
+    "deletePoolsInUse": POOL_NAME,
     "extraArgs": {"type": "string"},
     "extraEnv": VARIABLE,
 }
