@@ -104,6 +104,7 @@
 {{- $wrong = append $wrong "prometheus.namespace: set the namespace of the service account in prometheus.serviceAccount" }}
 {{- end }}
 {{- end }}
+{{- $wrong = concat $wrong (include "crier.poolRefusals" . | splitList "\n" | compact) }}
 {{- $wrong = concat $wrong (include "crier.migrationRefusals" . | splitList "\n" | compact) }}
 {{- with $wrong }}
 {{- fail (printf "\n\n  * %s\n" (join "\n  * " .)) }}

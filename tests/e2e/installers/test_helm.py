@@ -106,6 +106,19 @@ def test_the_configuration_follows_the_values_and_the_crds_stay(site, tool):
     assert site.list(POOLS)
 
 
+def test_an_upgrade_deletes_a_pool_in_use_only_after_a_confirmation(site, tool):
+    tool.helm(f"install metallb {CHART}", POOL)
+    site.serve("web")
+    tool.helm(f"upgrade metallb {CHART}", {"ipAddressPools": {"renamed": POOL["ipAddressPools"]["lan"]}})
+    tool.apply()
+    without_values = f"upgrade metallb {CHART} --set speaker.logLevel=debug"
+    refusal = site.refusal_of(lambda: tool.helm(without_values))
+    assert "take the addresses of default/web" in refusal
+    assert site.list(POOLS)
+    tool.helm(f"{without_values} {re.findall('--set .deletePoolsInUse.*', refusal)[0]}")
+    assert not site.list(POOLS)
+
+
 def test_a_users_chart_has_a_pool_as_a_template(site, tool):
     write_parent_chart(site, "metallb", README_POOL)
     tool.helm("install site own", {})
