@@ -64,6 +64,8 @@ class ServiceAddresses:
     def put(self, service: str, addresses: Iterable[Address]) -> set[Address]:
         """Replace the addresses of a Service.  Return those that it has gained or lost."""
         before, after = set(self._addresses.pop(service, ())), set(addresses)
+        if not before and not after:
+            return before
         if after:
             self._addresses[service] = tuple(after)
         for address in after - before:
@@ -99,18 +101,18 @@ class AvoidedAddresses:
         return chain(self.hosts, self.node_entries, self.subnet_addresses, self.taken, of_services)
 
     def reason_to_avoid(self, address: Address) -> Reason:
-        """Return the strongest reason to avoid the address."""
+        """Return the strongest reason to avoid the address.  Hashing it is slow, so skip empty indexes."""
         if host := self.hosts.get(address):
             return Reason(Risk.CERTAIN, f"an address of {host}")
-        if entry := self.node_entries.get(address):
+        if self.node_entries and (entry := self.node_entries.get(address)):
             return Reason(Risk.CERTAIN, f"an address of node {entry.node}")
         if services := self.cluster_ips.services.get(address):
             return Reason(Risk.CERTAIN, f"the cluster IP of {services[0]}")
         if what := self.subnet_addresses.get(address):
             return Reason(Risk.SUBNET_ADDRESS, what)
-        if taken := self.taken.get(address):
+        if self.taken and (taken := self.taken.get(address)):
             return Reason(Risk.TAKEN, f"in use by {taken.host}", taken.at)
-        if services := self.external_ips.services.get(address):
+        if self.external_ips.services and (services := self.external_ips.services.get(address)):
             return Reason(Risk.EXTERNAL_IP, f"in spec.externalIPs of {services[0]}")
         for network, node in self.pod_ranges.items():
             if address in network:

@@ -165,6 +165,8 @@ class AllocationTable:
 
     def is_meant_for_other(self, address: Address, service: str) -> bool:
         """Return whether an address without a holder is reserved for, or requested by, other Services."""
+        if not self._reservations and not self.requested.services:
+            return False
         claimants = {each.service for each in self.reservations_at(address)}
         claimants.update(self.requested.services.get(address, ()))
         return bool(claimants) and service not in claimants and address not in self._holders
@@ -530,8 +532,13 @@ class AllocationTable:
             address_range.avoided[number] = reason
         else:
             address_range.avoided.pop(number, None)
-        is_blocked = address in self._reservations_by_address or address in self._releasing_services
-        if is_avoided or is_blocked or address in self._holders or address in self.requested.services:
+        users = (
+            self._holders,
+            self._reservations_by_address,
+            self._releasing_services,
+            self.requested.services,
+        )
+        if is_avoided or any(address in each for each in users if each):  # hashing an address is slow
             address_range.take(number)
         else:
             address_range.free(number)
