@@ -21,7 +21,7 @@ from crier.diagnosis.finding import Finding
 from crier.diagnosis.message import Message
 from crier.diagnosis.scales import State
 from crier.inspect.cluster import ClusterState
-from crier.inspect.pod_requests import VIEWER
+from crier.inspect.pod_client import VIEWER
 from crier.inspect.reader import SOURCES, ReadOptions
 from crier.inspect.surroundings import WEBHOOK_KINDS
 from crier.kube import resources
@@ -29,9 +29,10 @@ from crier.kube.errors import ApiError
 from crier.ops.remedies import Remedy
 from crier_cli.common import tables
 from crier_cli.common.cluster import has_missing_data, read_cluster_best_effort
-from crier_cli.common.command import Command
+from crier_cli.common.command import Command, run_subcommand
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
+from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import DIAGNOSIS, waiting_for
 
 ORDER: Final = ("fail", "warn", "skipped", "ok")
@@ -112,6 +113,11 @@ class Report:
     """Number of checks by state."""
 
 
+def main(argv: list[str]) -> int:
+    flags = make_parser("doctor")
+    return run_subcommand(flags.parse_args(argv), flags.prog, show)
+
+
 async def show(command: Command) -> Exit:
     """Read the cluster, run all checks, print the results, and return the exit status."""
     # `host` also fetches the nodes' settings.  `recheck_lan` lets speakers send new ARP or NDP requests for
@@ -133,7 +139,9 @@ def print_checks(command: Command, report: Report) -> None:
             findings.setdefault((check.state, check.text, remedy), []).append(check.name)
         else:
             is_note = check.state == "ok" and check.grade  # it has found something that needs no action
-            table.add_row(tables.colour_state("note" if is_note else check.state), check.name, check.text)
+            table.add_row(
+                tables.colour_state("note" if is_note else check.state), check.name, str(check.text)
+            )
     for (state, text, advice), names in findings.items():
         command.out.print_finding(tables.colour_state(state), text.with_heading(", ".join(names)), advice)
     if findings:

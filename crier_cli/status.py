@@ -14,9 +14,10 @@ from crier.diagnosis.overview import Overview, Problem, overview
 from crier.inspect.reader import ReadOptions
 from crier_cli.common import tables
 from crier_cli.common.cluster import has_missing_data, read_cluster
-from crier_cli.common.command import Command
+from crier_cli.common.command import Command, run_subcommand
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Styled
+from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import DIAGNOSIS, waiting_for
 
 MAX_PROBLEMS: Final = 6
@@ -25,6 +26,11 @@ MAX_VIPS: Final = 15
 """If there are more VIPs, only their counts by pool and health are shown."""
 MAX_MOVES: Final = 3
 """Number of the latest moves of VIPs between nodes that are shown."""
+
+
+def main(argv: list[str]) -> int:
+    flags = make_parser("status")
+    return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 
 async def show(command: Command) -> Exit:

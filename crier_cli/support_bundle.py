@@ -22,7 +22,7 @@ from typing import Any, Final
 import msgspec
 import trio
 
-from crier.diagnosis.message import to_json_type
+from crier.diagnosis.message import Message, to_json_type
 from crier.diagnosis.overview import overview
 from crier.inspect.objects import ProgramPod
 from crier.inspect.reader import POD_SELECTORS, ReadOptions
@@ -205,7 +205,7 @@ def _encode(document: Any) -> bytes:
 
 def _convert_unknown_type(value: Any) -> object:
     """Convert a value, but leave out a long list of nodes: with 10,000 addresses, they would be huge."""
-    return to_json_type(value) if isinstance(value, str) or len(value) <= 16 else ()
+    return to_json_type(value) if isinstance(value, Message) or len(value) <= 16 else ()
 
 
 def _readme(at: float, gaps: dict[str, str]) -> str:

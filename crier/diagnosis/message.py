@@ -4,25 +4,35 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import reduce
-from typing import Any, Self
+from typing import Any
 
 
-class Message(str):  # noqa: SLOT000 - a subclass of str can have no slots
-    """The text of a finding or of a verdict.  As a string, it has all its parts in one line."""
+class Message:
+    """The text of a finding or of a verdict.  It is no dataclass, which JSON would show as an object."""
 
-    summary: str
-    """One short sentence: what works, and what does not."""
-    details: tuple[str, ...]
-    """Further observations, and what was not tested."""
-    causes: tuple[str, ...]
-    """The possible causes, the likeliest first."""
+    def __init__(self, summary: str, details: Iterable[str] = (), causes: Iterable[str] = ()) -> None:
+        self.summary = summary
+        """One short sentence: what works, and what does not."""
+        self.details = tuple(filter(None, details))
+        """Further observations, and what was not tested."""
+        self.causes = tuple(causes)
+        """The possible causes, the likeliest first."""
 
-    def __new__(cls, summary: str, details: Iterable[str] = (), causes: Iterable[str] = ()) -> Self:
-        details, causes = tuple(filter(None, details)), tuple(causes)
-        guesses = f"possible causes: {', or '.join(causes)}" if causes else ""
-        message = super().__new__(cls, reduce(_join, filter(None, (summary, *details, guesses)), ""))
-        message.summary, message.details, message.causes = summary, details, causes
-        return message
+    def __str__(self) -> str:
+        guesses = f"possible causes: {', or '.join(self.causes)}" if self.causes else ""
+        return reduce(_join, filter(None, (self.summary, *self.details, guesses)), "")
+
+    def __repr__(self) -> str:
+        return f"Message({str(self)!r})"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Message) and str(self) == str(other)
+
+    def __hash__(self) -> int:
+        return hash(str(self))
+
+    def __contains__(self, text: str) -> bool:
+        return text in str(self)
 
     def with_heading(self, heading: str) -> Message:
         """Return the message with `heading` and a colon before it, unless the heading is empty."""

@@ -19,6 +19,7 @@ from crier.kube.model.wire import MetaWire
 
 MAX_MESSAGE: Final = 2048
 """Number of characters to which the message of an Event is cut."""
+DEFAULT_METRICS_PORT: Final = 9120
 VARIABLE_PREFIX: Final = "METALLB_"
 """Prefix of environment variables that only pods of Crier and MetalLB have."""
 
@@ -219,6 +220,12 @@ class ProgramPod:
     terminating: bool = False
     changed: str = ""
     """Time at which the pod became ready or unready, or of its creation (RFC 3339)."""
+
+    @property
+    def metrics_port(self) -> int:
+        """The port on which the pod serves its documents."""
+        given = self.flag_value("port")
+        return int(given) if given.isdecimal() and 0 < int(given) < 65536 else DEFAULT_METRICS_PORT
 
     def flag_value(self, name: str) -> str:
         """Return the value of a flag, named without dashes; "" if it is not set."""

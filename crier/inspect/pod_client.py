@@ -23,20 +23,23 @@ import urllib3
 
 from crier.inspect import speaker_documents
 from crier.inspect.objects import ProgramPod
-from crier.inspect.pod_requests import (
-    TOKEN_REQUEST,
-    TOKEN_SECONDS,
-    VIEWER,
-    decode_token,
-    make_proxy_path,
-    metrics_port_of,
-)
 from crier.inspect.speaker_documents import MAX_DOCUMENT, BadResponse
+from crier.kube.access import is_header_value
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound
-from crier.kube.resources import SERVICE_ACCOUNTS
+from crier.kube.resources import PODS, SERVICE_ACCOUNTS
 from crier.ops.http.headers import OPTIONAL_QUERY, PROXIED_TOKEN
 
+VIEWER: Final = "crier-viewer"
+"""Name of the service account; see manifests/chart/files/base/access.yaml."""
+TOKEN_SECONDS: Final = 600
+"""Lifetime of a token.  The API server does not grant a shorter one."""
+TOKEN_REQUEST: Final = {
+    "apiVersion": "authentication.k8s.io/v1",
+    "kind": "TokenRequest",
+    "metadata": {},
+    "spec": {"expirationSeconds": TOKEN_SECONDS},
+}
 TOKEN_RETRY: Final = 5.0
 """Seconds until the next request for a token after one that failed."""
 REQUEST_TIMEOUT: Final = 8.0
@@ -44,6 +47,14 @@ MAX_AT_ONCE: Final = 16
 """Largest number of requests in flight."""
 
 T = TypeVar("T")
+
+
+class _TokenStatusWire(msgspec.Struct, frozen=True):
+    token: str
+
+
+class _TokenWire(msgspec.Struct, frozen=True):
+    status: _TokenStatusWire
 
 
 class Unreachable(Exception):
@@ -142,14 +153,13 @@ class PodClient:
     async def _through_proxy(
         self, pod: ProgramPod, path: str, headers: dict[str, str], timeout: float
     ) -> bytes:
-        return await self._api.fetch(
-            make_proxy_path(self._namespace, pod, path), headers=headers, timeout=timeout
-        )
+        proxied = PODS.path(self._namespace, f"https:{pod.name}:{pod.metrics_port}", f"proxy{path}")
+        return await self._api.fetch(proxied, headers=headers, timeout=timeout)
 
     async def _directly(self, pod: ProgramPod, path: str, headers: dict[str, str], timeout: float) -> bytes:
         if not pod.ip:
             raise Unreachable(f"pod {pod.name} has no IP address")
-        host, port = f"[{pod.ip}]" if ":" in pod.ip else pod.ip, metrics_port_of(pod)
+        host, port = f"[{pod.ip}]" if ":" in pod.ip else pod.ip, pod.metrics_port
 
         def get() -> tuple[int, bytes]:
             response = self._pool.request(
@@ -196,7 +206,8 @@ class PodClient:
             response = await self._api.create(
                 SERVICE_ACCOUNTS, TOKEN_REQUEST, namespace=self._namespace, name=VIEWER, subresource="token"
             )
-            if token := decode_token(response):
+            token = msgspec.json.decode(response, type=_TokenWire).status.token
+            if token and is_header_value(token):
                 return token
             reason = "the API server has returned an invalid token"
         except NotFound:

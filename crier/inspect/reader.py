@@ -25,7 +25,6 @@ import trio
 from crier.inspect.cluster import ClusterState, Controller, Speaker
 from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable
-from crier.inspect.pod_requests import LAN_CHECKERS, STATUS_AFTER_ARP
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS, MAX_LISTED, DocumentCompleter
 from crier.inspect.speaker_documents import (
     ControllerDocument,
@@ -53,6 +52,8 @@ from crier.kube.resources import Resource
 POD_SELECTORS: Final = ("app=metallb", "app.kubernetes.io/component in (controller,speaker)")
 """Label selectors that find the pods of the controller and the speakers, of Crier or MetalLB.  The first one
 fits an installation from the manifests, the second one an installation with Helm."""
+LAN_CHECKERS: Final = 3
+"""Number of speakers that ask the LAN for a VIP at once.  A switch may limit the owner's ARP replies."""
 EVENT_SOURCES: Final = ("metallb-speaker", "metallb-controller")
 EVENTS_TIMEOUT: Final = 1.5
 """Seconds for which the status page waits for the Events of each source.  It is useful without them."""
@@ -356,7 +357,7 @@ class ClusterReader:
 
     async def _fetch_status(self, pod: ProgramPod, options: ReadOptions, view: str) -> SpeakerDocument:
         # The query after `#` is sent in a header, which older speakers ignore.
-        path = STATUS_AFTER_ARP if options.recheck_lan and view == "all" else "/status"
+        path = "/status?lan=now" if options.recheck_lan and view == "all" else "/status"
         document = await self._pods.fetch(pod, f"{path}#view={view}", SpeakerDocument)
         # `complete` expands the compact JSON.  The view `own` must wait until all full views have arrived.
         return document if document.view == "own" else self._completer.complete(document)

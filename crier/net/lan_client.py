@@ -236,7 +236,7 @@ class AddressQuery:
     ) -> None:
         """Open the socket.  Raises OSError.  Without the sender `own`, that waits for the RTNL lock."""
         self._address = address
-        self._socket, self._query = open_query(interface, address, packet_sockets.borrow, own)
+        self._socket, self._query = open_query(interface, address, own)
         self.mac = read_mac(self._socket)
         """MAC address of this machine."""
 

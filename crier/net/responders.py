@@ -1,64 +1,28 @@
-"""Asks the LAN by ARP or NDP which hosts have an address.
-
-The kernel's neighbor table would show only one reply, even if several hosts reply.  This module needs no
-trio, so the command `crier` can use it before that import.
-"""
+"""Builds the ARP and NDP requests that ask the LAN who has an address, and decodes the replies."""
 
 from __future__ import annotations
 
 import errno
-import select
 import socket
-import threading
-import time
-from collections.abc import Callable
 from contextlib import suppress
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
-from typing import Final
+from ipaddress import IPv4Address, IPv6Address, ip_network
 
 from bgp_lite.host.addresses import addresses
-from crier.net import arp, bpf, ndp
-from crier.net.ethernet import BROADCAST, ETH_P_ARP, ETH_P_IPV6, MAX_FRAME, BadFrame
-
-REQUESTS: Final = 2
-TIMEOUT: Final = 0.3
-"""Seconds to wait for replies after each request."""
-
-
-def find_responders(interface: str, address: str) -> tuple[str, ...]:
-    """Return the MAC addresses of all hosts that reply for an address.  Blocks the thread.  Raises OSError.
-
-    The first reply does not end the wait for further ones.
-    """
-    target, macs = ip_address(address), set[str]()
-    sock, request = open_query(interface, target, bpf.open_socket)
-    try:
-        if len(read_mac(sock)) != len(BROADCAST):
-            raise OSError(errno.EOPNOTSUPP, f"{interface} is no Ethernet interface")
-        for _ in range(REQUESTS):
-            sock.send(request)
-            deadline = time.monotonic() + TIMEOUT
-            while (left := deadline - time.monotonic()) > 0 and select.select([sock], [], [], left)[0]:
-                macs.add(decode_owner(sock.recv(MAX_FRAME), target))
-    finally:
-        threading.Thread(target=sock.close, daemon=True).start()  # the kernel takes some 15 ms
-    return tuple(sorted(macs - {""}))
+from crier.net import arp, bpf, ndp, packet_sockets
+from crier.net.ethernet import BROADCAST, ETH_P_ARP, ETH_P_IPV6, BadFrame
 
 
 def open_query(
-    interface: str,
-    address: IPv4Address | IPv6Address,
-    open_socket: Callable[[str, int, bytes], socket.socket],
-    own: IPv4Address | IPv6Address | None = None,
+    interface: str, address: IPv4Address | IPv6Address, own: IPv4Address | IPv6Address | None = None
 ) -> tuple[socket.socket, bytes]:
     """Return a packet socket for the replies about an address, and the request to send.  Raises OSError."""
     source, target = (own or own_address(interface, address)).packed, address.packed
     index = socket.if_nametoindex(interface)
     last = int.from_bytes(target[-4:], "big")  # the socket filters take ranges of the last 32 bits
     if isinstance(address, IPv4Address):
-        sock = open_socket(interface, ETH_P_ARP, bpf.arp(index, ((last, last),)))
+        sock = packet_sockets.borrow(interface, ETH_P_ARP, bpf.arp(index, ((last, last),)))
         return sock, arp.unicast_request(read_mac(sock), source, target, BROADCAST)
-    sock = open_socket(interface, ETH_P_IPV6, bpf.neighbour_discovery(index, ((last, last),)))
+    sock = packet_sockets.borrow(interface, ETH_P_IPV6, bpf.neighbour_discovery(index, ((last, last),)))
     return sock, ndp.solicit(read_mac(sock), source, target)
 
 

@@ -11,8 +11,7 @@ import re
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass
 from typing import Any, Final, TextIO, TypeVar
 
 import msgspec
@@ -23,7 +22,6 @@ from crier.inspect.pod_client import PodClient, Via
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, LoginFailed, NotFound, Unavailable
 from crier.kube.transport import NoCluster
-from crier_cli.common.early_results import EarlyResults, EarlyTransport
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.flags import WATCH_INTERVAL, usual_namespace
 from crier_cli.common.login import log_in
@@ -57,8 +55,6 @@ class Command:
     """Text for the user.  It goes to standard output, or to standard error if a document is printed."""
     service_namespace: str = ""
     """The namespace of Services that -n selects; "" for all."""
-    early: EarlyResults = field(default_factory=EarlyResults)
-    """The results of the tests that `head_start.py` has started."""
 
     @property
     def namespace(self) -> str:
@@ -97,12 +93,10 @@ def print_document(kind: str, document: object, *, as_yaml: bool) -> None:
     Output(sys.stdout).print_document(build_document(kind, document), as_yaml=as_yaml)
 
 
-def run_subcommand(
-    options: argparse.Namespace, prog: str, work: Work, early: EarlyResults | None = None
-) -> int:
+def run_subcommand(options: argparse.Namespace, prog: str, work: Work) -> int:
     """Connect to the cluster, run `work`, print its error if it fails, and return the exit status."""
     try:
-        return trio.run(_run, options, work, early or EarlyResults())
+        return trio.run(_run, options, work)
     except* (CliError, NoCluster, CannotWrite, ApiError, KeyboardInterrupt) as group:
         text, status = _describe(_first(group))
     if text:
@@ -110,11 +104,11 @@ def run_subcommand(
     return status
 
 
-async def _run(options: argparse.Namespace, work: Work, early: EarlyResults) -> int:
+async def _run(options: argparse.Namespace, work: Work) -> int:
     async with trio.open_nursery() as nursery:
         if sys.stderr.isatty():
             nursery.start_soon(show_progress, sys.stderr)
-        status = await _connect_and_work(options, work, early)
+        status = await _connect_and_work(options, work)
         nursery.cancel_scope.cancel()
     return status
 
@@ -128,22 +122,20 @@ async def show_progress(terminal: TextIO) -> None:
             await trio.sleep(UPDATE_INTERVAL)
 
 
-async def _connect_and_work(options: argparse.Namespace, work: Work, early: EarlyResults) -> int:
+async def _connect_and_work(options: argparse.Namespace, work: Work) -> int:
     with waiting_for("the credentials of your kubeconfig"):
-        login = partial(early.take, "login", partial(log_in, options))
-        transport = await trio.to_thread.run_sync(login, abandon_on_cancel=True)
-    api = Api(EarlyTransport(transport, early), timeout=options.timeout)
+        transport = await trio.to_thread.run_sync(log_in, options, abandon_on_cancel=True)
+    api = Api(transport, timeout=options.timeout)
     out = Output(sys.stderr if options.json else sys.stdout, color=not options.no_color)
     try:
         scope = await _apply_namespace(api, options)
         with closing(PodClient(api, options.namespace, Via(options.via), options.timeout)) as pods:
-            command = Command(options, api, pods, out, scope, early)
+            command = Command(options, api, pods, out, scope)
             LINE.pods = pods
             status = await (repeat(command, work) if options.watch else work(command))
     except* Unavailable as group:
         raise CliError(Exit.NO_CLUSTER, _explain_outage(api.transport.host, _first(group))) from None
     finally:
-        early.close()
         api.close()
     return status
 
@@ -180,7 +172,6 @@ async def repeat(command: Command, work: Work) -> Exit:
             if group.subgroup(LoginFailed):
                 raise
             command.say(_explain_outage(command.api.transport.host, _first(group)))
-        command.early.close()
         with waiting_for(""):
             await trio.sleep(WATCH_INTERVAL)
     return Exit.OK

@@ -12,7 +12,7 @@ import importlib
 import os
 import sys
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any
 
 import crier
 from crier.ops.settings.flags import undo_typographic_dashes
@@ -21,9 +21,6 @@ from crier_cli.common.flags import FLAGS_WITH_VALUE
 from crier_cli.common.parsers import BUILDERS, make_parser
 from crier_cli.common.streams import CannotWrite, print_error, replace_closed_streams, write
 from crier_cli.common.subcommands import GROUPS, SUMMARIES
-
-WITH_HEAD_START: Final = ("status", "doctor", "why")
-"""The subcommands whose tests `head_start.py` starts.  They have `show` instead of `main`."""
 
 
 def dispatch(arguments: list[str]) -> int:
@@ -85,22 +82,9 @@ def _run(arguments: list[str]) -> int:
             print_error(f"crier: there is no subcommand {subcommand}")
         write(sys.stderr, _format_usage())
         return Exit.USAGE
-    if subcommand in WITH_HEAD_START:
-        return _run_with_head_start(subcommand, rest)
     if subcommand in BUILDERS and {"-h", "--help"} & set(rest):
         make_parser(subcommand).parse_known_args(rest)  # prints the help, and exits
     return int(module_of(subcommand).main(rest))
-
-
-def _run_with_head_start(subcommand: str, arguments: list[str]) -> int:
-    flags = make_parser(subcommand)
-    options = flags.parse_args(arguments)
-    from crier_cli.common import head_start  # not for the help, because it needs networking libraries
-
-    early = head_start.begin(options)
-    from crier_cli.common.command import run_subcommand
-
-    return run_subcommand(options, flags.prog, module_of(subcommand).show, early)
 
 
 def find_parser(subcommand: str) -> argparse.ArgumentParser:

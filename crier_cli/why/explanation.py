@@ -207,7 +207,9 @@ def render_all(command: Command, explanation: Explanation) -> None:
     command.say()
     addresses = tables.comma_list(explanation.addresses, "no address")
     command.say(f"{explanation.service}  {addresses}  owner: {explanation.owner or 'none'}")
-    rows = ((tables.colour_state(step.state), step.step, step.grade, step.text) for step in explanation.steps)
+    rows = (
+        (tables.colour_state(step.state), step.step, step.grade, str(step.text)) for step in explanation.steps
+    )
     command.print_table(Table("", "STEP", "GRADE", "RESULT", rows=rows))
     if explanation.ports:
         command.print_table(make_ports_table(explanation.ports))

@@ -60,7 +60,7 @@ async def probe_from_this_machine(
         return ()
     # A stale entry in the neighbor table shows that this machine has missed a failover.  The tests would
     # correct the entry, so read the table first.
-    neighbors = await read_neighbors(command.early)
+    neighbors = await read_neighbors()
     machine = Machine(
         read_routes(), set(neighbors.values()), urlsplit(command.api.transport.host).hostname or ""
     )
@@ -84,7 +84,7 @@ async def probe_from_this_machine(
         skips_kernel_test = interface and not is_off_subnet(cluster, address)
         with waiting_for(f"replies from {address} to this machine"):
             test = LocalProbe(address, location, known_mac=neighbors.get(address, ""))
-            test = await _resolve(command, cluster, test)
+            test = await _resolve(cluster, test)
             async with turn:
                 test = await _try_ports(test, ports, full_ports)
                 if not skips_kernel_test:
@@ -107,12 +107,12 @@ def find_source(address: str) -> str:
     return ""
 
 
-async def _resolve(command: Command, cluster: ClusterState, test: LocalProbe) -> LocalProbe:
+async def _resolve(cluster: ClusterState, test: LocalProbe) -> LocalProbe:
     """Add the hosts that reply to ARP or NDP, if this machine can send raw frames on the address's LAN."""
     location = test.location
     if not location.interface or not may_send_frames(location.interface):
         return test
-    answer = _name_nodes(cluster, await resolve(location.interface, test.address, command.early))
+    answer = _name_nodes(cluster, await resolve(location.interface, test.address))
     # A node has replied, which proves that this machine is on the nodes' LAN.
     if any(answer.nodes):
         location = replace(location, doubt="")

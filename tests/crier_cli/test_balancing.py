@@ -30,9 +30,9 @@ def find_warnings(state: ClusterState) -> dict[str, list[str]]:
     """Return the warnings of each subcommand about the cluster."""
     steps = explain(state, state.services["default/web"]).steps
     return {
-        "doctor": [check.text for check in doctor_checks(state) if check.state != "ok"],
+        "doctor": [str(check.text) for check in doctor_checks(state) if check.state != "ok"],
         "status": [str(problem) for problem in overview(state).problems],
-        "why": [step.text for step in steps if step.state != "ok"],
+        "why": [str(step.text) for step in steps if step.state != "ok"],
         "verify": [str(check) for check in check_speakers(state) if check.state != "ok"],
     }
 

@@ -44,9 +44,9 @@ def find_hints(state: ClusterState) -> dict[str, list[tuple[str, str]]]:
     checks = doctor_checks(state)
     steps = explain(state, state.services["default/web"]).steps
     return {
-        "doctor": [(check.text, check.advice) for check in checks if check.state != "ok"],
+        "doctor": [(str(check.text), check.advice) for check in checks if check.state != "ok"],
         "status": [(str(problem), problem.remedy) for problem in overview(state).problems],
-        "why": [(step.text, step.remedy) for step in steps if step.state != "ok"],
+        "why": [(str(step.text), step.remedy) for step in steps if step.state != "ok"],
     }
 
 

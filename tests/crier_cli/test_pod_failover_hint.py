@@ -52,5 +52,5 @@ async def test_only_doctor_says_it_and_only_once(
     monkeypatch.setattr(doctor, "read_cluster_best_effort", AsyncMock(return_value=state))
     _, report = await doctor.examine(cast("Any", None), ReadOptions(host=True))
     found = [check for check in report.checks if check.name == "pod-failover"]
-    assert [(check.state, check.text.partition(",")[0]) for check in found] == said
+    assert [(check.state, str(check.text).partition(",")[0]) for check in found] == said
     assert [problem for problem in overview(state).problems if problem.check == "pod-failover"] == []

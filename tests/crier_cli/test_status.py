@@ -72,7 +72,7 @@ def test_a_thousand_addresses_with_one_cause_fit_on_one_screen(monkeypatch: pyte
     why = HinderedServices("no L2Advertisement selects it", "create one", "", tuple(state.services))
     summary = overview(change_documents(state, unannounced=(why,)))
     (problem,) = summary.problems
-    assert (problem.text, problem.remedy) == ("no L2Advertisement selects it", "create one")
+    assert (str(problem.text), problem.remedy) == ("no L2Advertisement selects it", "create one")
     assert len(problem.addresses) == 1000
     lines = shown(summary, monkeypatch)
     assert len(lines) <= 24
@@ -99,7 +99,9 @@ def test_an_advertisement_in_another_namespace_explains_the_missing_one() -> Non
     problem, ignored = overview(
         replace(change_documents(state, unannounced=(why,)), surroundings=misplaced)
     ).problems
-    assert problem.text.startswith("no L2Advertisement selects it; Crier ignores L2Advertisement default/lan")
+    assert str(problem.text).startswith(
+        "no L2Advertisement selects it; Crier ignores L2Advertisement default/lan"
+    )
     assert "kubectl -n metallb-system create" in problem.command
     assert ignored.check == "namespace"
 
@@ -181,7 +183,7 @@ def test_addresses_without_any_report_are_one_problem() -> None:
     """Older speakers do not say why no node may announce a Service."""
     state = cluster({f"s{n}": (f"10.20.30.{n}",) for n in range(9)}, l2_advertisements=())
     (problem,) = overview(state).problems
-    assert (problem.about, problem.text) == ("9 addresses of pool default", "no node may announce it")
+    assert (problem.about, str(problem.text)) == ("9 addresses of pool default", "no node may announce it")
     assert problem.remedy == "read the reason for each node: crier why default/s0 -o wide"
 
 
@@ -205,13 +207,13 @@ def test_an_update_of_a_speaker_is_no_problem() -> None:
         speakers.append(replace(speaker, pod=pod, document=document))
     state = replace(state, speakers=tuple(speakers))
     summary = overview(state)
-    assert [(each.severity, each.text) for each in summary.problems] == [
+    assert [(each.severity, str(each.text)) for each in summary.problems] == [
         ("info", "its speaker is away; the node replies to pings")
     ]
     assert [vip.health for vip in summary.vips] == ["ok"]
     explanation = explain(state, state.services["default/web"])
     assert {step.state for step in explanation.steps} == {"ok"}
-    assert "iris1: its speaker is away" in " ".join(step.text for step in explanation.steps)
+    assert "iris1: its speaker is away" in " ".join(str(step.text) for step in explanation.steps)
 
 
 def test_an_api_server_that_does_not_answer_is_named_in_one_sentence() -> None:

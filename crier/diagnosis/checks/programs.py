@@ -25,7 +25,6 @@ from crier.diagnosis.observer import read_kube_proxies
 from crier.diagnosis.scales import Severity
 from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
-from crier.inspect.pod_requests import metrics_port_of
 from crier.inspect.speaker_documents import PortCheck
 from crier.kube.model.annotations import ALERT_UNANNOUNCED
 from crier.kube.model.timestamps import format_time
@@ -112,7 +111,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
 
 
 def _describe_closed_port(pod: ProgramPod) -> str:
-    return f"a network policy or firewall blocks the API server's access to port {metrics_port_of(pod)}"
+    return f"a network policy or firewall blocks the API server's access to port {pod.metrics_port}"
 
 
 @check("speakers", ok="all speakers are ready and answer", needs=["pods"])

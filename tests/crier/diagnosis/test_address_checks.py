@@ -49,9 +49,9 @@ def test_an_address_that_a_node_has_on_an_interface() -> None:
     state = addresses_of_iris2(f"{WEB}=eth1,10.20.30.7=eth0")  # a VIP, and a free address of the pool
     checks = doctor_checks(cluster(states=(state,)))
     service, pool = (check for check in checks if check.name == "duplicates")
-    assert service.text == f"{WEB} (default/web): it is also an address of node iris2 (interface eth1)"
+    assert str(service.text) == f"{WEB} (default/web): it is also an address of node iris2 (interface eth1)"
     assert service.advice.endswith(f"ip address del {WEB} dev eth1")
-    assert pool.text == "10.20.30.7 of pool default is also an address of node iris2 (interface eth0)"
+    assert str(pool.text) == "10.20.30.7 of pool default is also an address of node iris2 (interface eth0)"
     (vip,) = vip_lines(cluster(states=(state,)))
     assert (vip.health, vip.note) == ("conflict", "it is also an address of node iris2 (interface eth1)")
 
@@ -79,13 +79,15 @@ def test_if_several_nodes_answer_the_advice_is_to_look_for_the_address_on_them()
     state = with_report(cluster(), answered_by=("iris1", "iris2", "iris3"), anomaly="answered_twice")
     check = only_problem(doctor_checks(state), "answers")
     assert f"ip address show to {WEB}" in check.advice
-    assert "strictARP" not in check.text + check.advice, "nothing shows that there is IPVS"
+    assert "strictARP" not in str(check.text) + check.advice, "nothing shows that there is IPVS"
 
 
 def test_a_router_with_proxy_arp() -> None:
     state = with_report(with_host(cluster(), "iris2", routes=routes(LAN)), claimed_by=MAC)
     check = only_problem(doctor_checks(state), "duplicates")
-    assert check.text == f"{WEB} (default/web): router 10.20.30.254 ({MAC}) uses it, too, as iris1 reports"
+    assert (
+        str(check.text) == f"{WEB} (default/web): router 10.20.30.254 ({MAC}) uses it, too, as iris1 reports"
+    )
     assert "proxy_arp=0" in check.advice
     (vip,) = vip_lines(state)
     assert vip.cause.remedy == check.advice, "crier status has the same remedy"
@@ -95,7 +97,10 @@ def test_another_host_may_be_a_router_or_another_cluster() -> None:
     two = {"web": (WEB,), "mail": ("10.20.30.2",)}  # no node has a route, so `MAC` is no known router
     state = with_report(cluster(two), answered_by=("iris1", MAC), anomaly="answered_twice")
     check = only_problem(doctor_checks(state), "duplicates")
-    assert check.text == f"host {MAC}: it uses addresses of Services; it affects 2 addresses of pool default"
+    assert (
+        str(check.text)
+        == f"host {MAC}: it uses addresses of Services; it affects 2 addresses of pool default"
+    )
     for words in ("MAC table", "proxy ARP", "another load balancer or cluster"):
         assert words in check.advice
 
@@ -104,7 +109,7 @@ def test_another_host_may_be_a_router_or_another_cluster() -> None:
 def test_one_reply_of_another_host_is_enough(hosts: tuple[str, ...]) -> None:
     """A speaker reports an anomaly only after the second query, but `crier doctor` triggers only one."""
     check = only_problem(doctor_checks(with_report(cluster(), answered_by=hosts)), "duplicates")
-    assert (check.state, check.text) == ("fail", f"{WEB}: host {MAC}: it uses addresses of Services")
+    assert (check.state, str(check.text)) == ("fail", f"{WEB}: host {MAC}: it uses addresses of Services")
     assert "remove the address from the pool" in check.advice
 
 
@@ -113,7 +118,7 @@ def test_a_router_that_answers_queries_is_named() -> None:
     state = with_report(state, answered_by=("iris1", MAC), anomaly="answered_twice")
     check = only_problem(doctor_checks(state), "duplicates")
     router = f"router 10.20.30.254 ({MAC})"
-    assert check.text == f"{WEB} (default/web): {router} also replies for it, as seen from iris1"
+    assert str(check.text) == f"{WEB} (default/web): {router} also replies for it, as seen from iris1"
 
 
 def test_a_node_that_answers_is_no_other_host() -> None:
@@ -127,13 +132,13 @@ def test_a_vip_that_the_node_has_no_route_back_to() -> None:
     # kube-proxy's route to the VIP itself leads to no client.
     itself = KernelRoute(f"{WEB}/32", "kube-ipvs0")
     check = only_problem(doctor_checks(with_host(cluster(), "iris1", routes=(away, itself))), "routes")
-    assert check.text.startswith(f"iris1 has no route back to clients in the subnet of {WEB}; only")
+    assert str(check.text).startswith(f"iris1 has no route back to clients in the subnet of {WEB}; only")
     # A host route to a neighbor of the VIP is enough.
     router = KernelRoute("10.20.30.254/32", "net1")
     assert worst_states(doctor_checks(with_host(cluster(), "iris1", routes=(away, router))))["routes"] == "ok"
     # With only the default route, replies would take a detour through the router.
     check = only_problem(doctor_checks(with_host(cluster(), "iris1", routes=routes(away))), "routes")
-    assert check.text.startswith(f"{WEB} is in no subnet of iris1")
+    assert str(check.text).startswith(f"{WEB} is in no subnet of iris1")
     assert worst_states(doctor_checks(with_host(cluster(), "iris1", routes=routes(LAN))))["routes"] == "ok"
 
 
@@ -147,7 +152,7 @@ def test_an_edge_of_the_subnet_as_a_vip(address: str, kind: str) -> None:
     check = only_problem(  # now no Service has the address, so the pool is named
         doctor_checks(with_host(cluster(pools=pools), "iris1", routes=routes(LAN))), "subnets"
     )
-    assert check.text.startswith(f"pool p: {address} is the {kind} address")
+    assert str(check.text).startswith(f"pool p: {address} is the {kind} address")
 
 
 def test_the_anycast_address_of_an_ipv6_subnet_in_a_pool() -> None:
@@ -156,7 +161,7 @@ def test_the_anycast_address_of_an_ipv6_subnet_in_a_pool() -> None:
     check = only_problem(
         doctor_checks(with_host(cluster(pools=pools), "iris1", routes=routes(lan))), "subnets"
     )
-    assert check.text.startswith("pool p: 2001:db8:: is the subnet-router anycast address")
+    assert str(check.text).startswith("pool p: 2001:db8:: is the subnet-router anycast address")
 
 
 def test_a_cidr_that_does_not_start_on_its_boundary() -> None:

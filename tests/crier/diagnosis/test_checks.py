@@ -150,7 +150,7 @@ def test_a_clock_that_differs() -> None:
         replace(each, skew=skew) for each, skew in zip(state.speakers, (0.0, -2.5, 60.0), strict=True)
     )
     clocks = [each for each in doctor_checks(replace(state, speakers=speakers)) if each.name == "clock"]
-    assert [(check.state, check.text.split()[3]) for check in clocks] == [  # "the clock of NODE"
+    assert [(check.state, str(check.text).split()[3]) for check in clocks] == [  # "the clock of NODE"
         ("fail", "iris3"),
         ("warn", "iris2"),
     ]
@@ -177,7 +177,7 @@ def test_a_closed_port_is_no_dead_node() -> None:
     assert faults.keys() == {"gossip-tcp", "gossip-udp"}
     assert "iris3 does not answer iris1, iris2 on TCP and UDP port 7946 (no" in faults["gossip-tcp"].text
     assert faults["gossip-tcp"].advice.startswith("open TCP and UDP port 7946 on iris3")
-    assert faults["gossip-udp"].text == faults["gossip-tcp"].text, "it is one problem"
+    assert str(faults["gossip-udp"].text) == str(faults["gossip-tcp"].text), "it is one problem"
     assert len(overview(with_gossip_ports(cluster(), blocked)).problems) == 1
     blocked["iris1", "iris3"] = {"udp": "no answer"}
     faults = gossip_problems(with_gossip_ports(cluster(), blocked))
@@ -191,10 +191,10 @@ def test_a_speaker_with_another_port_is_named_and_not_the_others() -> None:
     pairs |= {("iris2", target): refused | {"port": 7947} for target in ("iris1", "iris3")}
     state = with_gossip_ports(cluster(), pairs)
     (rejected,) = overview(state).problems
-    assert rejected.text.startswith("iris2 does not answer")
+    assert str(rejected.text).startswith("iris2 does not answer")
     assert "its speaker listens, so a firewall" in rejected.text
     (problem,) = overview(with_own_member(state, "iris2", port=7947)).problems
-    assert problem.text.endswith("its speaker uses port 7947")
+    assert str(problem.text).endswith("its speaker uses port 7947")
     assert "METALLB_ML_BIND_PORT" in problem.remedy
 
 
@@ -234,7 +234,7 @@ def test_a_node_that_got_another_address_is_not_down() -> None:
     *others, last = state.speakers
     moved = replace(last, pod=replace(last.pod, ip="192.0.2.42", ready=True))
     (problem,) = overview(replace(state, speakers=(*others, moved))).problems
-    assert problem.text.startswith("its address has changed from 192.0.2.1 to 192.0.2.42")
+    assert str(problem.text).startswith("its address has changed from 192.0.2.1 to 192.0.2.42")
 
 
 def test_there_is_no_advice_about_a_deleted_node() -> None:
@@ -398,7 +398,7 @@ def test_a_vip_that_no_node_answers_for() -> None:
 def test_the_controller_is_not_called_missing_if_the_user_may_not_list_pods() -> None:
     state = cluster({"web": ()}, speakers=(), controllers=(), read_errors={"pods": "forbidden"})
     check = only_problem(doctor_checks(state), "services")
-    assert check.text == "default/web: no address: the controller could not be asked: forbidden"
+    assert str(check.text) == "default/web: no address: the controller could not be asked: forbidden"
 
 
 def test_a_misspelt_annotation() -> None:
@@ -406,7 +406,9 @@ def test_a_misspelt_annotation() -> None:
     (service,) = state.services.values()
     wrong = replace(service, annotations={"metallb.universe.tf/loadbalancer-ips": WEB})
     check = only_problem(doctor_checks(replace(state, services={service.key: wrong})), "annotations")
-    assert check.text.startswith('default/web: annotation "metallb.universe.tf/loadbalancer-ips" is unknown')
+    assert str(check.text).startswith(
+        'default/web: annotation "metallb.universe.tf/loadbalancer-ips" is unknown'
+    )
     assert "metallb.io/loadBalancerIPs" in check.text
 
 
@@ -472,13 +474,13 @@ def test_a_vip_that_namespaces_share() -> None:
     a, b = (replace(service, annotations=sharing) for service in state.services.values())
     b = replace(b, namespace="tenant")
     check = only_problem(doctor_checks(replace(state, services={a.key: a, b.key: b})), "sharing")
-    assert check.text == f"Services of several namespaces share {WEB}: default/a, tenant/b"
+    assert str(check.text) == f"Services of several namespaces share {WEB}: default/a, tenant/b"
 
 
 def test_a_local_service_without_a_pod_on_the_node_of_its_shared_vip() -> None:
     # `local`: the Service has the policy Local, and its only pod on this node.  `owners`: the VIP's node.
     state = cluster({"a": (WEB,), "b": (WEB,)}, local={"a": "iris1", "b": "iris2"}, owners={WEB: "iris1"})
-    text = only_problem(doctor_checks(state), "sharing").text
+    text = str(only_problem(doctor_checks(state), "sharing").text)
     assert text.startswith("default/b has the policy Local, but no pod on iris1")
 
 
@@ -510,7 +512,7 @@ def test_an_external_ip_that_no_node_answers_for() -> None:
     state = cluster()
     web = replace(state.services["default/web"], external_ips=(WEB, "192.0.2.170"))
     check = only_problem(doctor_checks(replace(state, services={web.key: web})), "external-ips")
-    assert check.text == "default/web: Crier does not announce 192.0.2.170 of its spec.externalIPs"
+    assert str(check.text) == "default/web: Crier does not announce 192.0.2.170 of its spec.externalIPs"
 
 
 def test_a_service_without_a_selector_is_advised_to_get_an_endpoint_slice() -> None:

@@ -105,7 +105,9 @@ def test_annotations_that_cannot_apply_to_it_get_a_warning():
         )
         state = change_documents(replace(state, services={web.key: web}), egress=EgressStatus(enabled=True))
         steps = explain(state, web).steps
-        return [each.text.split('"')[1] for each in steps if "own address of node iris2" in each.text], steps
+        return [
+            str(each.text).split('"')[1] for each in steps if "own address of node iris2" in each.text
+        ], steps
 
     named, steps = list_warnings(server())
     assert sorted(named) == ["crier.dev/balance", "crier.dev/egress", "crier.dev/node"]

@@ -236,7 +236,7 @@ def test_the_session_with_the_services_own_peer_is_blamed() -> None:
     other = msgspec.structs.replace(PREFIX_LIMIT, peer="tor-2")
     found = overview(change_documents(state, bgp=(other, PREFIX_LIMIT))).problems
     # the fourth word is the peer
-    assert {each.text.split()[3]: each.addresses for each in found} == {"tor": (VIP,), "tor-2": ()}
+    assert {str(each.text).split()[3]: each.addresses for each in found} == {"tor": (VIP,), "tor-2": ()}
 
 
 def test_a_session_whose_error_has_a_remedy_comes_first_and_is_blamed_for_the_vip() -> None:
@@ -250,7 +250,7 @@ def test_bfd_that_does_not_come_up_is_a_problem() -> None:
     summary = overview(with_sessions(cluster(), iris1=NO_BFD, iris2=ESTABLISHED, iris3=ESTABLISHED))
     (problem,) = summary.problems
     assert (problem.severity, problem.about) == ("warning", "iris1")
-    assert problem.text == "the session with tor: BFD is Down; no BFD packet has arrived"
+    assert str(problem.text) == "the session with tor: BFD is Down; no BFD packet has arrived"
 
 
 class CountingTuple(tuple):  # type: ignore[type-arg]  # noqa: SLOT001

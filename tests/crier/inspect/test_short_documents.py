@@ -23,8 +23,7 @@ from crier.inspect import speaker_documents
 from crier.inspect.cluster import ClusterState
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.pod_requests import LAN_CHECKERS
-from crier.inspect.reader import ClusterReader, ReadOptions
+from crier.inspect.reader import LAN_CHECKERS, ClusterReader, ReadOptions
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
 from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
 from crier.kube.model.node_facts import NodeFacts

@@ -61,7 +61,7 @@ def test_failed_tests_of_nodes_outside_the_source_ranges_are_skipped() -> None:
     result = fail_from_nodes(restricted_cluster(has_source_ranges=True, source_ranges=(CLIENTS,)))
     assert result.healthy
     assert result.verdict == "unconfirmed"  # no fault, but no proof that it works
-    skipped = [step.text for step in result.steps if step.state == "skipped"]
+    skipped = [str(step.text) for step in result.steps if step.state == "skipped"]
     assert len(skipped) == 2  # the tests of iris1 and of iris2
     assert all("loadBalancerSourceRanges may block the nodes" in text for text in skipped)
 
@@ -85,7 +85,7 @@ def test_failed_tests_of_nodes_inside_the_source_ranges_count() -> None:
     assert result.grade == "possible"
     result = fail_from_nodes(state)  # without kube-proxy
     assert [step.step for step in result.steps if step.state == "fail"] == ["client"]
-    assert "kube-proxy" not in result.conclusion + result.remedy, "nothing shows that there is one"
+    assert "kube-proxy" not in str(result.conclusion) + result.remedy, "nothing shows that there is one"
 
 
 @pytest.mark.parametrize(
@@ -146,7 +146,7 @@ def test_with_the_traffic_policy_cluster_the_pods_see_the_address_of_a_node() ->
     assert "but NetworkPolicy default/closed admits only" in fail_from_nodes(state).conclusion
     result = fail_from_nodes(state, REMOTE_POD)  # kube-proxy SNATs clients, so they fail as iris1 does
     assert "the nodes' networks and the pod range" in result.remedy
-    assert result.conclusion.startswith(
+    assert str(result.conclusion).startswith(
         f"It does not work: NetworkPolicy default/closed admits only {CLIENTS}"
     )
     assert (result.grade, result.command) == ("follows", "kubectl -n default edit networkpolicy closed")
@@ -182,5 +182,5 @@ def test_nodes_that_a_policy_does_not_admit_say_nothing_about_clients() -> None:
 def test_the_exceptions_of_a_policy_for_all_pods_are_shown() -> None:
     rules = [{"from": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": ["192.0.2.0/24"]}}]}]
     state = restricted_cluster(network_policy(ingress=rules))
-    texts = [step.text for step in explain_web(state).steps]
+    texts = [str(step.text) for step in explain_web(state).steps]
     assert any("admits only 0.0.0.0/0 (except 192.0.2.0/24)" in text for text in texts)

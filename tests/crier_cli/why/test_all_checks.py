@@ -188,7 +188,7 @@ def test_the_error_of_a_check_is_the_first_line(name: str, monkeypatch: pytest.M
     assert error.text in explanation.conclusion
     assert not list(find_contradictions(build_document("", overview(state)), build_document("", explanation)))
     assert (explanation.remedy, status) == (str(error.remedy), Exit.WRONG)
-    assert not explanation.conclusion.startswith(("It works from", "It works:"))
+    assert not str(explanation.conclusion).startswith(("It works from", "It works:"))
 
 
 @pytest.mark.variants
@@ -199,7 +199,7 @@ def test_a_new_error_of_any_check_about_the_service_is_the_first_line(
 ) -> None:
     replace_check(RULES[name], (subject,), monkeypatch)
     explanation, status = run_why(HEALTHY, monkeypatch)
-    assert explanation.conclusion.endswith(": it has a new fault")
+    assert str(explanation.conclusion).endswith(": it has a new fault")
     assert (explanation.verdict, explanation.remedy, status) == ("partial", "repair it", Exit.WRONG)
 
 
@@ -241,7 +241,7 @@ ON_PATH = {
 def test_only_findings_on_the_path_of_the_packets_are_steps(state, finding, states, monkeypatch):
     monkeypatch.setattr(service_path, "diagnose", lambda _: [finding])
     steps = command.explain(state, state.services[KEY]).steps
-    assert [step.state for step in steps if step.text == finding.text] == states
+    assert [step.state for step in steps if str(step.text) == finding.text] == states
 
 
 WARNS, WORKS = "Other clients may fail: a fault", "."  # "It works ..." ends with a period
@@ -261,9 +261,9 @@ def test_a_finding_is_weighed_against_working_clients(finding, with_replies, wit
     monkeypatch.setattr(service_path, "diagnose", lambda _: [finding])
     clients = {"iris1": [ClientFlows(WEB, "TCP", 80, replied=1)]}
     result = command.explain(ON_IRIS1, ON_IRIS1.services[KEY], clients=clients)
-    assert result.conclusion.endswith(with_replies)
+    assert str(result.conclusion).endswith(with_replies)
     assert result.healthy or result.command == "crier doctor", "a fault always has a next step"
-    assert run_why(ON_IRIS1, monkeypatch)[0].conclusion.endswith(with_connection)
+    assert str(run_why(ON_IRIS1, monkeypatch)[0].conclusion).endswith(with_connection)
 
 
 def test_egress_ranks_last():

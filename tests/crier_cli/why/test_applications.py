@@ -81,7 +81,9 @@ async def test_an_older_speaker_tests_the_pods_only_with_the_flag(monkeypatch, h
     )
     _, asked, path, _ = fetch.await_args.args
     assert ("iris1" in [each.node for each in asked]) == ("datagrams" in path) == has_flag
-    assert why(state, iris1=[REPLIED]).conclusion.endswith("each pod, because the speaker on iris1 is older.")
+    assert str(why(state, iris1=[REPLIED]).conclusion).endswith(
+        "each pod, because the speaker on iris1 is older."
+    )
 
 
 async def test_further_speakers_report_their_clients_and_send_no_syn(monkeypatch):
@@ -101,7 +103,7 @@ async def test_further_speakers_report_their_clients_and_send_no_syn(monkeypatch
 def test_any_client_shows_that_packets_pass_after_the_handshake(node, flows):
     state, clients = serving(21, 443), {node: [flows]}
     assert HANDSHAKE_ONLY in why(state).conclusion
-    assert why(state, **clients).conclusion.startswith("It works from this machine, and clients")
+    assert str(why(state, **clients).conclusion).startswith("It works from this machine, and clients")
     assert "Not tested" not in why(state, **clients).conclusion
     assert why(state, refused=[21, 443], **clients).verdict == "broken"
     assert why(serving(21), location=None, **clients).verdict == "works"
@@ -110,7 +112,7 @@ def test_any_client_shows_that_packets_pass_after_the_handshake(node, flows):
 def test_earlier_clients_alone_say_nothing_about_new_ones():
     state = serving(21)
     assert explain(state, state.services[KEY], clients={"iris1": [QUIET]}).verdict == "unconfirmed"
-    assert why(state, location=None, iris1=[QUIET]).conclusion.endswith("Not tested: a new client.")
+    assert str(why(state, location=None, iris1=[QUIET]).conclusion).endswith("Not tested: a new client.")
 
 
 def test_the_flows_of_clients_show_a_firewall_that_passes_only_handshakes():
@@ -150,7 +152,7 @@ ROUTED = {
 @pytest.mark.parametrize("route", ROUTED)
 @pytest.mark.parametrize("flows", [REPLIED, QUIET, ClientFlows(WEB, "TCP", 21, is_routed=True, replied=1)])
 def test_no_client_vouches_for_a_machine_behind_a_router(route, flows):
-    conclusion = why(serving(21), location=ROUTED[route], iris1=[flows]).conclusion
+    conclusion = str(why(serving(21), location=ROUTED[route], iris1=[flows]).conclusion)
     assert conclusion == f"It works from this machine, as far as a handshake shows. {HANDSHAKE_ONLY}."
 
 

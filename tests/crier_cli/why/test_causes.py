@@ -62,7 +62,7 @@ def why(state, *over_lan, own=()):
 
 def failures(result, name):
     return {
-        step.text.partition(": ")[0]: step
+        str(step.text).partition(": ")[0]: step
         for step in result.steps
         if (step.step, step.state) == (name, "fail")
     }

@@ -95,8 +95,8 @@ def why(location: ClientLocation, accepted: int, *macs: str, sends_arp: bool = T
 
 def test_the_node_that_answers_is_named() -> None:
     result = why(ON_LAN, 3, NODE_MAC)
-    assert (result.conclusion, result.remedy) == (OPENS, "")
-    assert f"{VIP}: iris1 ({NODE_MAC}) answers this machine" in [step.text for step in result.steps]
+    assert (str(result.conclusion), result.remedy) == (OPENS, "")
+    assert f"{VIP}: iris1 ({NODE_MAC}) answers this machine" in [str(step.text) for step in result.steps]
 
 
 def test_another_host_that_replies_is_named_although_it_accepts_connections() -> None:
@@ -111,9 +111,9 @@ def test_another_host_that_replies_is_named_although_it_accepts_connections() ->
 def test_a_machine_without_a_way_there_finds_no_fault() -> None:
     for found in (why(FAR, 0, sends_arp=False), why(replace(ON_LAN, doubt="it may be another LAN"), 0)):
         assert found.healthy
-        assert found.conclusion.startswith("Other nodes connect to it over the LAN, but ")
+        assert str(found.conclusion).startswith("Other nodes connect to it over the LAN, but ")
     assert not why(ON_LAN, 0).healthy
-    assert why(FAR, 3, sends_arp=False).conclusion == OPENS
+    assert str(why(FAR, 3, sends_arp=False).conclusion) == OPENS
 
 
 @pytest.mark.parametrize("routes", [(LAN,), (LAN, DEFAULT)])
@@ -137,7 +137,7 @@ def test_a_client_that_connects_outweighs_nodes_that_do_not() -> None:
     result = explain(
         STATE, STATE.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, sent=3)]}, [own]
     )
-    assert result.conclusion == OPENS
+    assert str(result.conclusion) == OPENS
 
 
 @pytest.mark.parametrize("error", [None, TimeoutError()])
@@ -192,7 +192,7 @@ async def test_a_handshake_alone_is_not_enough(
     # Opens and closes one connection to each port that has accepted SYNs.
     own = await try_closing(LocalProbe(VIP, location, connections=syns(accepted=3)), [80])
     result = explain(state, state.services["default/web"], NODES_CONNECT, [own])
-    assert result.conclusion.startswith(verdict)
+    assert str(result.conclusion).startswith(verdict)
     path = "the SYN went to the router 10.20.0.1, and the reply came straight from iris1"
     assert (path in result.conclusion, result.healthy) == (not all(answers), all(answers))
 
@@ -218,7 +218,7 @@ def test_an_old_entry_of_the_neighbor_table_is_named(
 
 
 def test_a_machine_whose_connections_work_in_part_has_a_way_there() -> None:
-    assert why(FAR, 1, sends_arp=False).conclusion.startswith("It works only in part")
+    assert str(why(FAR, 1, sends_arp=False).conclusion).startswith("It works only in part")
 
 
 @pytest.mark.parametrize("network", [f"{VIP}/32", "2001:db8::7/128"])

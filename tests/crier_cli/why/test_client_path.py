@@ -48,13 +48,15 @@ def test_the_conclusion_says_what_was_not_tested() -> None:
         "no client has tested 10.20.30.1",
     )
     assert result.command == "crier why default/web"  # to be run on a client
-    assert result.steps[-1].text.endswith(
+    assert str(result.steps[-1].text).endswith(
         "on iris1 answers other nodes over the LAN (tried from iris2, iris3)"
     )
-    assert why(3, 3, here=12).conclusion.startswith(
+    assert str(why(3, 3, here=12).conclusion).startswith(
         "It works from this machine, as far as a handshake shows."
     )
-    assert why(0, 3).conclusion == result.conclusion, "the fault is that of the sender"  # iris3 gets replies
+    assert str(why(0, 3).conclusion) == str(result.conclusion), (
+        "the fault is that of the sender"
+    )  # iris3 gets replies
 
 
 def test_each_node_that_serves_must_be_tested() -> None:
@@ -77,7 +79,9 @@ def test_the_remedy_for_a_silent_node_is_tcpdump_unless_the_cause_is_sure() -> N
         with_host(STATE, "iris2", sysctls=NO_FORWARDING),
     ):
         result = why(0, 0, state=state)
-        assert result.conclusion.startswith(f"It does not work: {VIP} port 80: iris1 answers no connections")
+        assert str(result.conclusion).startswith(
+            f"It does not work: {VIP} port 80: iris1 answers no connections"
+        )
         assert (result.grade, result.command.split()[0]) == ("possible", "tcpdump")
         assert not result.healthy
 
@@ -85,7 +89,9 @@ def test_the_remedy_for_a_silent_node_is_tcpdump_unless_the_cause_is_sure() -> N
 def test_a_known_cause_is_named() -> None:
     result = why(0, 0, state=with_host(STATE, "iris1", sysctls=NO_FORWARDING))
     assert result.command == "sysctl net.ipv4.ip_forward=1"
-    assert why(2, 1).conclusion.startswith(f"It works only in part: {VIP} port 80: iris1 accepts only 3 of 6")
+    assert str(why(2, 1).conclusion).startswith(
+        f"It works only in part: {VIP} port 80: iris1 accepts only 3 of 6"
+    )
     assert "perhaps related: 20% of" in why(2, 1, state=with_packet_loss(STATE, "iris1")).conclusion
     (vip,) = vip_lines(STATE)
     tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=2)]}
@@ -108,7 +114,7 @@ def test_a_service_that_works_only_in_part_is_a_problem() -> None:
 
 def test_this_machine_finds_a_firewall_that_admits_only_the_cluster() -> None:
     result = why(3, 3, here=0)
-    assert result.conclusion.startswith(
+    assert str(result.conclusion).startswith(
         f"It does not work: {VIP} port 80: it answers no connections from this"
     )
     assert "other nodes get replies" in result.conclusion
@@ -126,7 +132,7 @@ def test_source_ranges_may_keep_the_nodes_out() -> None:
         result = why(accepted, accepted, state=replace(STATE, services={web.key: web}))
         assert result.healthy
         assert "loadBalancerSourceRanges" in result.untested[1]
-        assert result.conclusion.startswith("Other nodes connect") == bool(accepted)
+        assert str(result.conclusion).startswith("Other nodes connect") == bool(accepted)
 
 
 def test_the_owner_is_not_blamed_for_the_answers_of_another_host() -> None:

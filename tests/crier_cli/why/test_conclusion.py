@@ -56,7 +56,7 @@ def verdict(state, own=(), tests=None) -> str:
     """Return the conclusion up to its colon.  `own` has this machine's SYNs, `tests` those by sender node."""
     result = explain(state, state.services["default/web"], tests or {}, own)
     assert not result.healthy
-    return result.conclusion.partition(":")[0]
+    return str(result.conclusion).partition(":")[0]
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -106,7 +106,7 @@ def test_a_node_without_a_speaker_is_no_fault() -> None:
 def test_a_local_service_whose_only_pod_has_no_speaker_is_not_announced() -> None:
     state = with_node_without_speaker(cluster(local={"web": "master"}))
     result = explain(state, state.services["default/web"])
-    assert result.conclusion.startswith("It does not work")
+    assert str(result.conclusion).startswith("It does not work")
     assert "master: no speaker is meant to run there" in result.conclusion
 
 
@@ -146,7 +146,7 @@ def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) ->
     claimed = tuple(change(vip, claimed_by=router) for vip in state.speaker_reports["iris1"].vips)
     state = with_why(state, "iris1", vips=claimed)
     result = explain(state, WEB, {}, from_here(3, answer=Answer(VIP, (router,), nodes=("",))))
-    assert result.conclusion.startswith(
+    assert str(result.conclusion).startswith(
         "It works from this machine" if answers_for_nodes else "It does not work"
     )
 

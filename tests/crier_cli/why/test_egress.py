@@ -85,14 +85,16 @@ def find_only_problem(state: ClusterState, *, is_broken: bool = True) -> Step:
     (step,) = [step for step in egress_steps(state) if step.state in ("warn", "fail")]
     (check,) = [check for check in doctor_checks(state) if check.name == "egress"]
     (problem,) = overview(state).problems
-    assert (step.text, step.remedy) == (check.text, check.advice) == (str(problem), problem.remedy)
+    assert (str(step.text), step.remedy) == (str(check.text), check.advice) == (str(problem), problem.remedy)
     explanation, usual = why(state), why(with_egress())
     assert check.state == step.state == ("fail" if is_broken else "warn")
     assert explanation.healthy == overview(state).healthy == (not is_broken)
     expected = (
-        (f"Its egress fails: {step.text}", step.remedy) if is_broken else (usual.conclusion, usual.remedy)
+        (f"Its egress fails: {step.text}", step.remedy)
+        if is_broken
+        else (str(usual.conclusion), usual.remedy)
     )
-    assert (explanation.conclusion, explanation.remedy) == expected
+    assert (str(explanation.conclusion), explanation.remedy) == expected
     for how in (render, render_all):
         assert step.text.summary in show(explanation, how)
         assert step.remedy in show(explanation, how)
@@ -145,7 +147,7 @@ def test_without_the_annotation_no_subcommand_speaks_of_egress() -> None:
 
 def test_why_names_the_destinations() -> None:
     (step,) = egress_steps(with_egress(annotations=EGRESS | {"crier.dev/egress-to": "198.51.100.0/24"}))
-    assert step.text.endswith(f"send from {VIP} to 198.51.100.0/24; 192.0.2.0/24 replied 3 s ago")
+    assert str(step.text).endswith(f"send from {VIP} to 198.51.100.0/24; 192.0.2.0/24 replied 3 s ago")
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -155,11 +157,11 @@ def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
     step = find_only_problem(
         state, is_broken=kind not in ("host_network", "two_services", "of_a_newer_speaker")
     )
-    assert step.text == f"default/web: on iris2, iris3: {problem.text}"
+    assert str(step.text) == f"default/web: on iris2, iris3: {problem.text}"
     assert step.remedy
     # `grade` says how certain the cause is.  For these kinds, it is only a guess.
     assert (step.grade == "possible") == (kind in ("no_ports", "no_path", "no_replies", "of_a_newer_speaker"))
-    (works,) = [step.text for step in egress_steps(state) if step.state == "ok"]
+    (works,) = [str(step.text) for step in egress_steps(state) if step.state == "ok"]
     # After a warning, all nodes still count as working; after a failure, only iris1 does.
     assert works.startswith("3 pods" if step.state == "warn" else "1 pod on iris1 sends")
 
@@ -167,13 +169,13 @@ def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
 def test_a_wrong_annotation_is_a_finding() -> None:
     state = with_egress(lambda _: EgressStatus(enabled=True), {"crier.dev/egress": "on"})
     step = find_only_problem(state)
-    assert step.text.endswith("its address: annotation crier.dev/egress: 'on' is no switch")
+    assert str(step.text).endswith("its address: annotation crier.dev/egress: 'on' is no switch")
     assert step.remedy == 'write "true" or "false": kubectl -n default edit service web'
 
 
 def test_a_missing_component_is_a_finding() -> None:
     step = find_only_problem(with_egress(lambda _: EgressStatus()))
-    assert step.text.endswith("no speaker runs with --egress")
+    assert str(step.text).endswith("no speaker runs with --egress")
     assert step.remedy.startswith("add the component egress")
 
 
@@ -197,7 +199,7 @@ def test_nothing_is_claimed_about_a_node_whose_speaker_is_silent() -> None:
     state = with_egress()
     silent = Speaker(pod("iris3"), error="no answer")
     works, unknown = egress_steps(replace(state, speakers=(*state.speakers[:2], silent)))
-    assert works.text.startswith("2 pods on iris1, iris2 send")
+    assert str(works.text).startswith("2 pods on iris1, iris2 send")
     assert unknown.state == "skipped"
     assert "pods on iris3" in unknown.text
 
@@ -207,7 +209,7 @@ def test_a_service_without_a_ready_pod_fails_although_speakers_announce_it() -> 
     assert [str(each) for each in overview(state).problems] == ["default/web: its pod is not ready"]
     assert not overview(state).healthy
     explanation = why(state)
-    assert explanation.conclusion == "It does not work: its pod is not ready"
+    assert str(explanation.conclusion) == "It does not work: its pod is not ready"
     assert [step.step for step in explanation.steps if step.state != "ok"] == ["endpoints"]
     # Egress keeps the address announced, so each node has a rank among the candidates.
     assert all(node.rank for node in explanation.nodes), "the candidates are those of the speakers"
@@ -232,7 +234,9 @@ def test_many_nodes_give_one_finding_and_a_short_table() -> None:
         speakers.append(Speaker(pod(node), change(document, node=node, vips=(), egress=report, view="own")))
     state = replace(state, speakers=(*state.speakers, *speakers))
     (step,) = [step for step in egress_steps(state) if step.state == "warn"]
-    assert step.text.endswith("of node-250; a similar problem is on node-251, node-252, node-253 and 46 more")
+    assert str(step.text).endswith(
+        "of node-250; a similar problem is on node-251, node-252, node-253 and 46 more"
+    )
     explanation = why(state)
     short = show(explanation)
     assert "Egress, 10 of 203 nodes" in short
@@ -265,8 +269,8 @@ def test_without_evidence_a_node_is_not_tested(address: EgressAddress, words: st
     )
     works, unknown = egress_steps(state)
     assert (works.state, unknown.state, why(state).healthy) == ("ok", "skipped", True)
-    assert unknown.text.startswith("not tested: 1 pod on iris3")
-    assert unknown.text.endswith(words)
+    assert str(unknown.text).startswith("not tested: 1 pod on iris3")
+    assert str(unknown.text).endswith(words)
     assert "egress" in why(state).untested
     nowhere = with_egress(lambda node: sending(node, addresses=(address,)))
     assert [check.state for check in doctor_checks(nowhere) if check.name == "egress"] == ["skipped"]
@@ -289,7 +293,7 @@ def test_a_service_between_two_jobs_is_healthy() -> None:
     assert why(state).healthy
     assert "but no pod with app=web runs now, which is normal" in why(state).conclusion
     assert why(state).grade == ""  # there is no fault
-    assert egress_steps(state)[0].text.startswith("no speaker reports a pod")
+    assert str(egress_steps(state)[0].text).startswith("no speaker reports a pod")
     assert "no address to SNAT" in str(explain(state, replace(state.services["default/web"], ingress_ips=())))
 
 
@@ -316,7 +320,7 @@ def test_other_nodes_show_whether_a_silent_server_is_down(
     state = with_egress(lambda node: sending(node, addresses=(silent if node == "iris3" else others,)))
     gateways = (GatewayStatus("default", "10.20.30.254/24", "eth2", gateway),) if gateway else ()
     explanation = why(change_documents(state, gateways=lambda node: () if node == "iris3" else gateways))
-    assert explanation.conclusion.startswith("Its egress fails: default/web: on iris3") == bool(words)
+    assert str(explanation.conclusion).startswith("Its egress fails: default/web: on iris3") == bool(words)
     assert explanation.healthy == (not words)
     assert words in explanation.conclusion
 

@@ -99,15 +99,17 @@ def test_one_port_needs_the_table_only_if_its_places_disagree() -> None:
 def test_one_udp_port_does_not_vouch_for_another() -> None:
     state = serving([80], [3478, 10001])
     result = why(state, {80: 3}, replies("UDP", 10001))
-    assert result.conclusion.startswith("It works from this machine on TCP port 80, and no fault was found.")
-    assert result.conclusion.endswith(f"UDP port 3478. {UNTESTED}")
+    assert str(result.conclusion).startswith(
+        "It works from this machine on TCP port 80, and no fault was found."
+    )
+    assert str(result.conclusion).endswith(f"UDP port 3478. {UNTESTED}")
     assert table_of(result) == [
         "TCP 80 ok - ok -",
         "UDP 3478 not tested - - -",
         "UDP 10001 not tested ok - -",
     ]
     result = why(state, {80: 3}, replies("UDP", 10001), ClientFlows(WEB, "UDP", 3478, unreplied=2))
-    assert result.conclusion.endswith(f"clients of {WEB} have got no reply on UDP port 3478. {UNTESTED}")
+    assert str(result.conclusion).endswith(f"clients of {WEB} have got no reply on UDP port 3478. {UNTESTED}")
     result = why(state, {80: 3}, replies("UDP", 10001), replies("UDP", 3478))
     assert (result.verdict, table_of(result)) == ("works", [])
 
@@ -125,27 +127,35 @@ def test_the_ports_beyond_the_limit_are_named() -> None:
 
 def test_the_first_line_names_each_kind_of_port_without_proof() -> None:
     result = why(serving([80], [53, 54]), {80: 0}, ClientFlows(WEB, "UDP", 54, unreplied=1), location=FAR)
-    assert re.findall(r"port (\d+)", result.conclusion) == ["80", "54", "53"]  # fails, no reply, no client
+    assert re.findall(r"port (\d+)", str(result.conclusion)) == [
+        "80",
+        "54",
+        "53",
+    ]  # fails, no reply, no client
 
 
 def test_many_ports_with_one_result_take_few_lines() -> None:
     ports = range(8000, 8100)
     assert len(printed_lines(why(serving(ports), dict.fromkeys(ports, 3), replies("TCP", 8000)))) <= 10
     broken = why(serving(ports), dict.fromkeys(ports, 0), nodes=0)
-    assert broken.conclusion.startswith(f"It does not work: {WEB} port 8000-8099: iris1 answers no conn")
+    assert str(broken.conclusion).startswith(f"It does not work: {WEB} port 8000-8099: iris1 answers no conn")
     assert sum(step.state == "fail" for step in broken.steps) == 2  # from the nodes, and from here
 
 
 @pytest.mark.parametrize("location", [ON_LAN, FAR])
 def test_the_replies_to_others_do_not_cancel_a_failure_of_this_machine(location: ClientLocation) -> None:
     result = why(serving([80, 8080]), {80: 0, 8080: 3}, replies("TCP", 80), location=location)
-    assert result.conclusion.startswith(f"It works only in part: {WEB} port 80: it answers no connections")
+    assert str(result.conclusion).startswith(
+        f"It works only in part: {WEB} port 80: it answers no connections"
+    )
     assert (
         "other clients get replies, so the fault lies between this machine and the LAN" in result.conclusion
     )
     assert table_of(result) == ["TCP 80 fail ok ok -", "TCP 8080 ok - ok -"]
     result = why(serving([80]), {80: 0}, replies("TCP", 80), location=location)
-    assert result.conclusion.startswith(f"Other clients get through, but not this machine: {WEB} port 80")
+    assert str(result.conclusion).startswith(
+        f"Other clients get through, but not this machine: {WEB} port 80"
+    )
     assert result.exit_status is Exit.WRONG  # a problem was found
 
 
@@ -166,7 +176,7 @@ def test_a_failure_that_the_source_ranges_explain_is_shown_but_no_fault() -> Non
     state = serving([80], has_source_ranges=True, source_ranges=("198.51.100.0/24",))
     result = why(state, {80: 0}, replies("TCP", 80))
     assert (result.verdict, result.exit_status) == ("unconfirmed", Exit.OK)
-    assert result.conclusion.endswith(
+    assert str(result.conclusion).endswith(
         "this machine gets no connection; loadBalancerSourceRanges may block it"
     )
 
@@ -193,7 +203,7 @@ def test_a_target_port_that_no_pod_has_comes_before_any_guess() -> None:
     web = state.services[KEY]
     web = replace(web, ports=(*web.ports, ServicePort("TCP", 443, "tls", target="https")))
     result = why(replace(state, services={KEY: web}), {80: 3, 443: 0}, nodes=0)
-    assert result.conclusion.endswith(
+    assert str(result.conclusion).endswith(
         "port 443 has no endpoint: no ready pod has a port with the name of its targetPort, https"
     )
     assert result.grade == "follows"  # the configuration proves the cause
@@ -203,7 +213,7 @@ def test_a_target_port_that_no_pod_has_comes_before_any_guess() -> None:
 def test_an_endpoint_slice_with_another_port_name_or_protocol_is_named(port: EndpointPort) -> None:
     state = with_host(serving([80]), "iris1", kube_proxy="nftables")
     result = why(replace(state, slices=(replace(state.slices[0], ports=(port,)),)), {80: 0}, nodes=0)
-    assert result.conclusion.endswith('its EndpointSlices lack the port "port-80" (TCP)')
+    assert str(result.conclusion).endswith('its EndpointSlices lack the port "port-80" (TCP)')
 
 
 def test_pods_without_an_address_of_the_family_are_named() -> None:

@@ -159,7 +159,7 @@ def test_a_fault_of_its_node_explains_the_silence_of_the_controller(words, state
     (problem,) = overview(with_silent_controller("iris3")).problems
     assert (problem.about, problem.severity, words in problem.text) == ("iris3", "error", True)
     assert "the controller runs there, and does not answer" in problem.text.details
-    conclusion = why(with_silent_controller("iris3")).conclusion
+    conclusion = str(why(with_silent_controller("iris3")).conclusion)
     assert (words in conclusion, "webhook" in conclusion) == (True, False)
     assert any("webhook" in each.text for each in overview(with_silent_controller("iris1")).problems)
 

@@ -93,13 +93,13 @@ def test_each_protocol_needs_proof(
     protocols: str, own: tuple[LocalProbe, ...], clients: dict[str, ClientFlows], verdict: str
 ) -> None:
     result = why(serving(*protocols.split()), *own, **clients)
-    claims_all = result.conclusion.startswith("It works") and "Not confirmed" not in result.conclusion
+    claims_all = str(result.conclusion).startswith("It works") and "Not confirmed" not in result.conclusion
     assert (result.verdict, claims_all) == (verdict, verdict == "works")
 
 
 def test_each_address_needs_proof() -> None:
     result = why(serving("TCP", addresses=(WEB, SECOND)), from_here(3))
-    assert result.conclusion.startswith(
+    assert str(result.conclusion).startswith(
         "It works from this machine on TCP port 80, and no fault was found. "
         f"Not confirmed: no client has tested {SECOND}."
     )
@@ -117,7 +117,9 @@ def test_only_a_udp_reply_to_a_routed_client_on_an_asymmetric_return_path_is_no_
     assert "clients behind a router" in why(udp, iris1=UDP_REPLIES).untested
     assert why(udp, iris1=UDP_REPLIES).verdict == why(serving("UDP"), iris1=routed).verdict == "works"
     assert why(change_documents(udp, gateways=(gateway,)), iris1=routed).verdict == "works"
-    assert why(tcp, iris1=change(routed, protocol="TCP")).conclusion.endswith("replies in the last minute.")
+    assert str(why(tcp, iris1=change(routed, protocol="TCP")).conclusion).endswith(
+        "replies in the last minute."
+    )
 
 
 def off_subnet() -> tuple[ClusterState, tuple[KernelRoute, ...]]:
@@ -134,7 +136,7 @@ def test_a_pool_in_no_subnet_is_the_first_line() -> None:
     # This machine, 10.20.31.9, is on the nodes' LAN, because its subnet contains the API server.
     location = find_location(state, Machine(routes=routes, api_host="10.20.31.101"), WEB, "10.20.31.9")
     result = why(state, from_here(0, location))
-    assert result.conclusion.startswith(f"It does not work: {WEB} is in no subnet")
+    assert str(result.conclusion).startswith(f"It does not work: {WEB} is in no subnet")
     assert f"over the LAN, but {WEB} is in no subnet" in why(state).conclusion
     assert why(state, from_here(3, location)).verdict == "works", "a router has a route for it"
     # Without a route to the nodes, behind a router, or on a LAN that only has the same prefix:
@@ -154,7 +156,7 @@ def test_a_dead_node_comes_before_the_connections_to_its_pod(to_pod: tuple[Conne
     state = with_dead_node("iris3", placed={"web": "iris1"})
     state = with_why(state, "iris1", connections=to_pod)
     result = why(state, from_here(2))
-    assert result.conclusion.startswith("It works only in part: iris3: it is down, or cut off")
+    assert str(result.conclusion).startswith("It works only in part: iris3: it is down, or cut off")
     assert result.command == "kubectl describe node iris3"
     assert not any("tcpdump" in step.remedy for step in result.steps)
 
@@ -170,7 +172,7 @@ def test_the_return_path_of_another_service_or_pool_does_not_appear() -> None:
     state = change_documents(state, gateways=(GatewayStatus("dmz", "192.0.2.1/24", "eth2", "no_reply"),))
     assert "return-path" not in {step.step for step in why(state).steps}
     other = explain(state, state.services["default/other"])
-    assert [step.text[:6] for step in other.steps if step.step == "return-path"] == ["iris2:"]
+    assert [str(step.text)[:6] for step in other.steps if step.step == "return-path"] == ["iris2:"]
 
 
 def test_a_node_that_answers_arp_only_on_another_lan_is_named() -> None:
@@ -189,7 +191,7 @@ def test_a_node_that_answers_arp_only_on_another_lan_is_named() -> None:
 
 def test_replies_may_be_older_than_an_error_of_their_node() -> None:
     result = why(with_host(serving("UDP"), "iris1", sysctls={"all": {"forwarding": 0}}), iris1=UDP_REPLIES)
-    assert result.conclusion.startswith("Some clients get replies, but iris1: net.ipv4.ip_forward")
+    assert str(result.conclusion).startswith("Some clients get replies, but iris1: net.ipv4.ip_forward")
     assert "net.ipv4.ip_forward" in result.untested[-1]
 
 

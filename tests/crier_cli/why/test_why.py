@@ -78,8 +78,8 @@ def test_a_node_that_the_controller_reports_as_down_is_named() -> None:
     document = ControllerDocument(leading=True, synced=True, down_nodes={"iris3": "its pods are out"})
     state = cluster(controllers=(Controller(pod("c", "controller"), document),), placed={"web": "iris3"})
     steps = explain(state, state.services["default/web"]).steps
-    assert [step.text for step in steps if step.state == "warn"] == ["iris3: its pods are out"]
-    assert [(problem.about, problem.text) for problem in overview(state).problems] == [
+    assert [str(step.text) for step in steps if step.state == "warn"] == ["iris3: its pods are out"]
+    assert [(problem.about, str(problem.text)) for problem in overview(state).problems] == [
         ("iris3", "its pods are out")
     ]
 
@@ -94,7 +94,7 @@ def test_a_mistake_in_a_pool_is_no_fault_of_healthy_vips() -> None:
     web = state.services["default/web"]
     other = explain(replace(state, pools={**state.pools, **typo}), web)
     assert other.healthy
-    assert [step.text.partition(": ")[0] for step in other.steps if step.state != "ok"] == ["office"]
+    assert [str(step.text).partition(": ")[0] for step in other.steps if step.state != "ok"] == ["office"]
     assert states(other)["layer 2"] == "ok"
     # Now the Service's own pool has the typo, but the speakers still report candidates for it.
     web = replace(web, annotations={"metallb.io/ip-allocated-from-pool": "default"})
@@ -104,8 +104,8 @@ def test_a_mistake_in_a_pool_is_no_fault_of_healthy_vips() -> None:
     own = explain(replace(state, services={web.key: web}, pools=pools), web)
     assert own.healthy
     assert own.owner == other.owner
-    assert [step.text.partition(": ")[0] for step in own.steps if step.state != "ok"] == ["default"]
-    assert "10.20.30.1, from pool default" in [step.text for step in own.steps]
+    assert [str(step.text).partition(": ")[0] for step in own.steps if step.state != "ok"] == ["default"]
+    assert "10.20.30.1, from pool default" in [str(step.text) for step in own.steps]
 
 
 def test_each_other_node_has_the_reason_why_it_is_not_a_candidate() -> None:
@@ -139,7 +139,7 @@ def test_a_subnet_that_only_another_node_reports_is_a_warning() -> None:
         state = cluster(states=states, placed={"web": placed}, answering={"10.20.30.1": (placed,)})
         state = change_vips(state, lambda *_, owner=placed: {"owner": owner})
         found = explain(state, state.services["default/web"]).steps
-        steps[placed] = [step.text for step in found if step.step == "subnet"]
+        steps[placed] = [str(step.text) for step in found if step.step == "subnet"]
     assert steps["iris2"] == []
     assert steps["iris1"][0].startswith("only iris2 has an interface in 10.20.0.0/16")
 
@@ -161,14 +161,16 @@ def test_a_failed_connection_gets_the_remedy_of_its_cause() -> None:
         )
 
     well = tried("", "works")
-    assert well.conclusion.startswith("Its node accepts its packets, and no fault")
-    assert f"10.20.30.1: {owner} serves port 80" in [step.text for step in well.steps]
+    assert str(well.conclusion).startswith("Its node accepts its packets, and no fault")
+    assert f"10.20.30.1: {owner} serves port 80" in [str(step.text) for step in well.steps]
     broken = tried("no answer within 1 s", "silent")
     assert not broken.healthy
     explained = tried("no answer within 1 s", "works", network_policy())
-    assert explained.conclusion.startswith("It does not work: NetworkPolicy default/closed admits no client")
+    assert str(explained.conclusion).startswith(
+        "It does not work: NetworkPolicy default/closed admits no client"
+    )
     assert explained.command == "kubectl -n default edit networkpolicy closed"
-    assert broken.conclusion.startswith(f"It does not work: {owner}: its kube-proxy does not answer")
+    assert str(broken.conclusion).startswith(f"It does not work: {owner}: its kube-proxy does not answer")
     assert broken.remedy.startswith("restart it: kubectl")
     late = tried("", "silent")
     assert late.healthy, "its rules for this Service still work"
@@ -185,7 +187,7 @@ def test_drops_by_rp_filter_are_a_warning_only_on_the_vips_node() -> None:
     explanation = explain(with_host(state, owner, **strict), web)
     assert [step.step for step in explanation.steps if step.state != "ok"] == ["rp_filter"]
     assert explanation.healthy
-    assert explanation.conclusion.startswith("A node answers for its address, but the kernel")
+    assert str(explanation.conclusion).startswith("A node answers for its address, but the kernel")
     assert explanation.command.startswith("sysctl")
 
 
@@ -222,7 +224,7 @@ def test_the_remedy_for_a_service_without_an_address_is_the_controllers() -> Non
     document = ControllerDocument(leading=True, refusals=(refusal,))
     state = cluster({"db": ()}, controllers=(Controller(pod("c", "controller"), document),))  # no address
     explanation = explain(state, state.services["default/db"])
-    assert explanation.conclusion == "It does not work: no address: no available IPs"
+    assert str(explanation.conclusion) == "It does not work: no address: no available IPs"
     assert explanation.remedy == "add addresses"
 
 
@@ -256,8 +258,8 @@ def test_the_routes_that_no_router_has_are_named() -> None:
         steps = [step for step in explanation.steps if step.step == "bgp"]
         assert [step.state for step in steps] == expected
         why = "the session with tor is down, in state Active; cannot connect"
-        assert steps[1].text.startswith("iris1")
-        assert steps[1].text.endswith(why)
+        assert str(steps[1].text).startswith("iris1")
+        assert str(steps[1].text).endswith(why)
         first = next(node for node in explanation.nodes if node.node == "iris1")
         assert (first.bgp_peers, first.bgp_objection) == ((), why.partition(";")[0])
 

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from crier.inspect.pod_requests import VIEWER
+from crier.inspect.pod_client import VIEWER
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from lab.cluster import API_PORT, STATUS_PORT, _read_line
 from lab.host import netns, run_directory

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from crier.inspect.pod_requests import LAN_CHECKERS
+from crier.inspect.reader import LAN_CHECKERS
 from speaker.dataplane.ownership.effects import AnnounceTakeover
 from speaker.ipc.messages import Vip
 from tests.speaker.speaker_simulation import SpeakerSimulation

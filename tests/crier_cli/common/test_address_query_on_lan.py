@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
-from crier.net import responders
+from crier.net import lan_client
+from crier_cli.common.address_query import resolve
 from lab.host import netns
 from tests.speaker.lan import lan
 
@@ -12,7 +14,7 @@ pytestmark = pytest.mark.netns
 
 
 def test_a_host_that_replies_only_after_the_owner_is_found(monkeypatch):
-    decode, joined = responders.decode_owner, []
+    decode, joined = lan_client.decode_owner, []
     with lan(["client", "owner", "slow"]) as (client, owner, slow):
 
         def let_slow_host_join(frame, address):
@@ -20,6 +22,6 @@ def test_a_host_that_replies_only_after_the_owner_is_found(monkeypatch):
                 joined.append(netns.ip(slow.namespace, f"address add {owner.ipv4}/32 dev eth0"))
             return decode(frame, address)
 
-        monkeypatch.setattr(responders, "decode_owner", let_slow_host_join)
-        macs = netns.inside(client.namespace, lambda: responders.find_responders("eth0", owner.ipv4))
+        monkeypatch.setattr(lan_client, "decode_owner", let_slow_host_join)
+        macs = netns.inside(client.namespace, lambda: trio.run(resolve, "eth0", owner.ipv4)).macs
         assert macs == tuple(sorted((owner.mac(), slow.mac())))
