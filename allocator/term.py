@@ -104,7 +104,6 @@ class Term:
             pending=tuple(sorted(set(controller.allocator.pending) - table.assignments.keys())),
             refusals=list_refusals(controller),
             problems=tuple(map(str, controller.config.problems)),
-            pod_failover_enabled=self._settings.pod_failover,
             waiting_for=tuple(rivals),
         )
         document = self._features.add_status(document) if self._features else document

@@ -1,7 +1,6 @@
 """Code that Crier's three programs share: the controller, the speaker on each node, and the command.
 
-`setup.cfg` says which subpackage may import which.  `cli` only keeps the module names of earlier releases
-working; the command is in `crier_cli`.
+`setup.cfg` says which subpackage may import which.  The command is in `crier_cli`.
 """
 
 __version__: str

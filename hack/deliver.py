@@ -21,7 +21,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import release
-from release import Release, run
+from release import run
+from release_properties import Release
 from rootfs import MACHINES
 
 sys.path.append(str(release.CHECKOUT))  # `make image` needs no virtual environment

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from release import Release
+from release_properties import Release
 
 INSTALLATION: Final = """\
 ## Install

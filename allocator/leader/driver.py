@@ -144,9 +144,6 @@ class LeaderElector:
         metadata: dict[str, Any] = {
             "name": LEASE_NAME,
             "namespace": self._namespace,
-            # Each speaker (Crier's pod on a node) publishes its node's addresses and subnets in a Lease of
-            # its own.  Older controllers read them only from the speaker's ConfigurationState.  This
-            # annotation tells the speakers that they need not write that second copy.
             "annotations": {READS_NODE_FACTS_ANNOTATION: "true"},
         }
         if write.resource_version:

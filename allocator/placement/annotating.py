@@ -72,7 +72,7 @@ def _is_marked(service: Service) -> bool:
 
 
 class ChoiceMarks:
-    """Corrects wrong marks: earlier releases write none, and a user can pin a node that Crier chose."""
+    """Corrects wrong marks: stored Services may have none, and a user can pin a node that Crier chose."""
 
     def __init__(self) -> None:
         self._wrong: dict[str, None] = {}

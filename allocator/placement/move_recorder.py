@@ -105,8 +105,8 @@ def make_move(now: float, before: str, after: str, cause: MoveCause) -> PastMove
 def _read_takeover(status: ServiceL2Status, before: str, now: float) -> PastMove:
     """Return the move that a status reports.
 
-    Older speakers give neither time nor reason.  Nor does a node that was only cut off: it has never stopped
-    responding, so its speaker has seen no takeover.
+    MetalLB's speakers give neither time nor reason.  Nor does a node that was only cut off: it has never
+    stopped responding, so its speaker has seen no takeover.
     """
     at, why = now, status.takeover_reason or "the speaker gave no reason"
     with suppress(ValueError):

@@ -107,16 +107,12 @@ class Placement:
         self,
         nodes: Mapping[str, Node],
         states: Collection[ConfigurationState],
-        node_leases: Iterable[NodeFacts],
+        node_leases: Collection[NodeFacts],
         now: float,
     ) -> None:
         """Replace the nodes.  `states` show which speakers run, and `node_leases` have what they publish."""
-        before = self.chooser.nodes
         if self.chooser.set_nodes(nodes, states, node_leases, now):  # a choice may have another result now
             self._handle_new_candidates()
-            # An older speaker may have offered its VIPs before the controller saw the cordon.
-            cordoned = {name for name, node in nodes.items() if node.cordoned and node != before.get(name)}
-            self._to_review.update(self.vips.list_placed_on(cordoned))
 
     def _handle_new_candidates(self) -> None:
         self._should_place_unplaced = True
@@ -343,20 +339,13 @@ class Placement:
         return VipState(
             pods,
             placed_on,
-            _read_reason(statuses) or self._assume_reason(placed_on, members),
+            _read_reason(statuses),
             failed_moves.find_avoided_nodes(members),
             is_announced=bool(statuses),
             safe_target=_find_safe_target(statuses, placed_on),
             # When the speaker found the VIP without connections, if only that makes the handover safe.
             idle_at=max((status.idle_at for status in statuses), default=""),
         )
-
-    def _assume_reason(self, placed_on: str, members: Iterable[Service]) -> MoveCause | None:
-        """Return the only reason that an older speaker, which reports none, can have for a handover."""
-        if self.chooser.is_cordoned(placed_on):
-            return MoveCause.CORDON
-        is_local = any(each.has_local_policy for each in members)
-        return MoveCause.TERMINATING_POD if is_local else None
 
     def _may_move_all(self, members: Collection[Service], move: DueMove, now: float) -> bool:
         if move.reason is not None:  # a cordoned node or a terminating pod

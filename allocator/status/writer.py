@@ -8,7 +8,6 @@ configuration object, becomes an Event on that object.  Only the leading control
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from functools import partial
 from math import inf
 from typing import Any, Final
 
@@ -44,9 +43,6 @@ log = logs.get(__name__)
 STATE_NAME: Final = "controller"
 FIELD_MANAGER: Final = "poolReconciler"
 """The field manager of the condition, as in MetalLB."""
-LEGACY_CONDITION: Final = "configurationReviewed"
-"""Type of a condition that older controllers have written, with the field manager `LEGACY_FIELD_MANAGER`."""
-LEGACY_FIELD_MANAGER: Final = "configurationReview"
 COALESCE_DELAY: Final = 0.1
 """Seconds between two checks of the statuses, so that several changes are written together."""
 COUNTERS_INTERVAL: Final = 1.0
@@ -213,22 +209,18 @@ class ConfigStatusWriter:
         has_current_condition = condition in existing
         written_result = (state.result, state.error_summary) if state is not None else None
         has_current_result = written_result == (result.value, summary)
-        has_legacy_condition = any(old.type == LEGACY_CONDITION for old in existing)
-        is_up_to_date = has_current_condition and has_current_result and not has_legacy_condition
-        if is_up_to_date or self._is_paused(key, (condition, summary)):
+        if (has_current_condition and has_current_result) or self._is_paused(key, (condition, summary)):
             return
-        apply = partial(
-            self._api.apply, CONFIGURATION_STATES, namespace=self._namespace, subresource="status"
-        )
         try:
-            document = condition_document(
-                STATE_NAME, self._namespace, condition, datetime.fromtimestamp(unix_time(), UTC)
-            )
             if not has_current_condition:
-                await apply(document, field_manager=FIELD_MANAGER)
-            if has_legacy_condition:
-                # An empty apply removes the fields that this manager owns.
-                await apply({**document, "status": {}}, field_manager=LEGACY_FIELD_MANAGER)
+                now = datetime.fromtimestamp(unix_time(), UTC)
+                await self._api.apply(
+                    CONFIGURATION_STATES,
+                    condition_document(STATE_NAME, self._namespace, condition, now),
+                    namespace=self._namespace,
+                    subresource="status",
+                    field_manager=FIELD_MANAGER,
+                )
             if not has_current_result:
                 await self._write_result(result, summary)
             self._overwrites.record_write(key, (condition, summary), trio.current_time())

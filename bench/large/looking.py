@@ -33,7 +33,6 @@ from crier.inspect.speaker_documents import (
     SpeakerInterface,
 )
 from crier.kube.client import Api
-from crier.ops.http.headers import OPTIONAL_QUERY
 from crier.ops.http.server import Request, Response, Server
 from crier.ops.http.tls import Tls
 from crier_cli.common.election import elect
@@ -102,7 +101,7 @@ class _Speaker:
 
     async def answer(self, request: Request) -> Response:
         if request.path == "/status":
-            view = "all" if "view=all" in request.headers.get(OPTIONAL_QUERY, "") else "own"
+            view = "all" if "view=all" in request.query else "own"
             return Response(200, self._documents[view])
         others: Sequence[str] = sorted({*self._near} - {self._name})
         return Response.json(

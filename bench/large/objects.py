@@ -20,8 +20,8 @@ import trio
 
 from crier.kube import resources
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
-from crier.kube.model.node_facts import facts_document
-from crier.kube.model.states import NODE_NAME_LABEL, NODE_SUBNETS_ANNOTATION
+from crier.kube.model.node_facts import NODE_SUBNETS_ANNOTATION, facts_document
+from crier.kube.model.states import NODE_NAME_LABEL
 from crier.kube.resources import Resource
 from lab.api.cluster import new_cluster
 from lab.api.server import HttpServer

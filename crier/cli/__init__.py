@@ -1,1 +1,1 @@
-"""Forwards the module names that earlier releases start to `crier_cli`."""
+"""Only for a rolling update from bb3150c, whose `crier verify` starts its pods by these module names."""

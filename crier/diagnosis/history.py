@@ -20,7 +20,7 @@ from math import inf
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-from crier.diagnosis.legacy_messages import read_announcement
+from crier.diagnosis.metallb_messages import read_announcement
 from crier.inspect.objects import Event
 from crier.kube.model.announcement import BEGAN, ENDED, WHY
 from crier.kube.model.service import Service

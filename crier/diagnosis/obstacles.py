@@ -28,7 +28,7 @@ from crier.policy.node_addresses import STOP_COPYING, NodeAddress
 class Fix(Enum):
     """A remedy whose shell command depends on the Service, so that `crier` adds it, not the speaker.
 
-    Speakers report the member's name, and older speakers its value, so neither may change.
+    Speakers report the member's name.
     """
 
     ADVERTISE = "create an L2Advertisement"
@@ -95,7 +95,7 @@ def describe_obstacle(why: str, reason: object, node: str = "") -> HinderedServi
     """Return the report of an obstacle with the text `why` and its remedy.  The caller adds the Services."""
     remedy = find_remedy(reason, node)
     if isinstance(remedy, Fix):
-        return HinderedServices(why, remedy.value, command="", fix=remedy.name)
+        return HinderedServices(why, remedy.value, fix=remedy.name)
     # The node that has `EXCLUDE_LABEL`.  `crier` may know better advice for it than to remove the label.
     labeled_node = node if reason is NodeExclusion.EXCLUDED else ""
     return HinderedServices(why, str(remedy), command=remedy.command, labeled_node=labeled_node)
@@ -136,3 +136,8 @@ def _explain_nodes(excluded: Mapping[str, Exclusion]) -> HinderedServices:
     first = max(with_endpoint or nodes.values(), key=len)[0]
     reasons = "; ".join(f"{short_list(names)}: {text}" for text, names in nodes.items())
     return describe_obstacle(f"no node may announce it ({reasons})", excluded[first], first)
+
+
+def read_fix(group: HinderedServices) -> Fix | None:
+    """Return the `Fix` that a speaker advises."""
+    return Fix.__members__.get(group.fix)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from crier.diagnosis.legacy_messages import read_summary
+from crier.diagnosis.metallb_messages import read_summary
 from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import ALLOCATED_FROM

@@ -9,7 +9,7 @@ that are down.  `owner.py` elects the owner among the candidates.
 - `node_order` sorts the remaining nodes: first by `preferredNodeSelectors`, then the node on which the
   controller has placed the Service, then by MetalLB's hash.  Without a placement, the order is MetalLB's.
 
-A *tier* is a group of equally preferred candidates.  A `Reason` has MetalLB's name for it, and a text for
+A *tier* is a group of equally preferred candidates.  A `NamedObstacle` has MetalLB's name, and a text for
 users.
 
 A *network ID* is a hash of the interface lists and subnets of a VIP.  A node that has lost eth1 tells its
@@ -31,7 +31,7 @@ from typing import ClassVar, TypeAlias
 import msgspec
 
 from crier.election.node_order import sort_by_metallb_hash, sort_candidates
-from crier.election.reasons import Obstacle, Reason
+from crier.election.reasons import NamedObstacle, Obstacle
 from crier.election.subnets import LOST, NO_ZONE, NO_ZONE6, OutsideSubnet, SubnetNodes, Zones, combine_reports
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.advertisement import L2Advertisement
@@ -41,7 +41,7 @@ from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.service import Service
 
 
-class L2Objection(Reason):
+class L2Objection(NamedObstacle):
     """Reasons why no node announces a Service by ARP and NDP."""
 
     NO_ADVERTISEMENT = "noMatchingAdvertisement", "no L2Advertisement selects its pool and its labels"
@@ -49,7 +49,7 @@ class L2Objection(Reason):
     NO_CANDIDATE = "notOwner", "no node may announce it"
 
 
-class NodeExclusion(Reason):
+class NodeExclusion(NamedObstacle):
     """Reasons why a node is not a candidate for a Service."""
 
     NOT_SELECTED = "noMatchingAdvertisement", "no matching L2Advertisement selects the node"

@@ -28,7 +28,7 @@ class MoveCause(StrEnum):
     CORDON = auto()
     TERMINATING_POD = auto()
     PODS = auto()
-    """Only in histories that earlier releases have written."""
+    """Only in stored histories; no program makes such a move."""
     UNDONE = auto()
     """Clients got no replies after a move, so the VIP has returned."""
     USER = auto()
@@ -41,8 +41,7 @@ class MoveCause(StrEnum):
 PLANNED_CAUSES: Final = MoveCause.CORDON, MoveCause.TERMINATING_POD
 """The causes of planned moves.  A speaker reports these to the controller by their names."""
 
-# Older releases drop the codes when they rewrite a history, and `move_history.py` then recovers them from
-# these texts.  An older controller also recognizes a failover by the first one.
+# Stored histories can lack the codes, and `move_history.py` then recovers them from these texts.
 _TEXTS: Final = {
     MoveCause.OWNER_FAILED: "no answer from {before}",
     MoveCause.NO_SPEAKER: "{before}: its speaker is not reachable",

@@ -68,8 +68,8 @@ class RankedNode(msgspec.Struct, frozen=True, gc=False):
         return _SEVERITIES.get(self.reason, 0)
 
 
-Doubt = RankedNode
-"""A node with one of the `DOUBTS`."""
+class Doubt(RankedNode, frozen=True, gc=False):
+    """A node with one of the `DOUBTS`."""
 
 
 class VipFacts(NamedTuple):

@@ -20,7 +20,7 @@ from crier.policy.node_addresses import NodeAddress
 from crier.policy.other_hosts import AddressUser
 
 
-class Reason(Enum):
+class NamedObstacle(Enum):
     """A reason why something is not announced: MetalLB's name for the reason, and a text for people."""
 
     text: str
@@ -38,7 +38,7 @@ class Reason(Enum):
         return str(self.value).partition(":")[0]
 
 
-class NotAnnounceable(Reason):
+class NotAnnounceable(NamedObstacle):
     """Reasons why a Service can be announced neither by layer 2 nor by BGP."""
 
     NOT_LOAD_BALANCER = "notLoadBalancer", "its type is not LoadBalancer"
@@ -76,7 +76,7 @@ class ServedByNode(Struct, frozen=True):
         return f"it has the own address of node {self.nodes[0]}, whose kernel replies to ARP and NDP"
 
 
-class Limit(Reason):
+class Limit(NamedObstacle):
     """Reasons why a Service is not announced although nothing is wrong with it."""
 
     TOO_MANY_VIPS = "notOwner", "its namespace has more addresses than the speakers can handle"

@@ -74,6 +74,6 @@ class LanDocument(msgspec.Struct, frozen=True):
 
     node: str
     over_lan: tuple[LanConnection, ...] = ()
-    """Empty if the speaker is older, or the Service has no TCP port."""
+    """Empty if the Service has no TCP port."""
     clients: tuple[ClientFlows, ...] = ()
-    """Empty if the speaker is older, or an eBPF plugin bypasses conntrack."""
+    """Empty if an eBPF plugin bypasses conntrack."""

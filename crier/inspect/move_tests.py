@@ -50,7 +50,6 @@ class VerdictDocument(msgspec.Struct, frozen=True):
     node: str
     """The node of the speaker, with which it has compared the other one."""
     verdict: Verdict = Verdict.UNTESTED
-    """Older speakers give none."""
 
 
 class Tally(NamedTuple):

@@ -16,6 +16,7 @@ import ssl
 from collections.abc import Callable
 from enum import Enum
 from typing import Final, TypeVar
+from urllib.parse import urlencode
 
 import msgspec
 import trio
@@ -28,7 +29,7 @@ from crier.kube.access import is_header_value
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound
 from crier.kube.resources import PODS, SERVICE_ACCOUNTS
-from crier.ops.http.headers import OPTIONAL_QUERY, PROXIED_TOKEN
+from crier.ops.http.headers import PROXIED_TOKEN
 
 VIEWER: Final = "crier-viewer"
 """Name of the service account; see manifests/chart/files/base/access.yaml."""
@@ -119,7 +120,6 @@ class PodClient:
     async def fetch(self, pod: ProgramPod, path: str, document_type: type[T], timeout: float = math.inf) -> T:
         """Fetch the document `path` from a pod and decode it.  Raises Unreachable.
 
-        After a `#`, `path` can have an optional query.  It is sent in a header, which older pods ignore.
         `timeout` can shorten the client's timeout.  It starts when the request is sent, not while the request
         is queued.
         """
@@ -127,11 +127,9 @@ class PodClient:
             return await self._fetch(pod, path, document_type, timeout)
 
     async def _fetch(self, pod: ProgramPod, path: str, document_type: type[T], timeout: float) -> T:
-        path, _, optional = path.partition("#")
-        headers = {OPTIONAL_QUERY: optional} if optional else {}
         timeout = min(timeout, self.timeout)
         token_header = PROXIED_TOKEN if self._via is Via.PROXY else "Authorization"
-        headers[token_header] = f"Bearer {await self._get_token()}"
+        headers = {token_header: f"Bearer {await self._get_token()}"}
         get = self._through_proxy if self._via is Via.PROXY else self._directly
         sent_at, scope = trio.current_time(), trio.move_on_after(timeout)
         self._pending[scope] = pod, sent_at
@@ -142,7 +140,8 @@ class PodClient:
         except ApiError as problem:
             reason = f"through the API server's proxy: {problem.message}"
             if isinstance(problem, NotFound):
-                reason = f"pod {pod.name} does not serve {path}: it is gone, or it is not Crier's"
+                page = path.partition("?")[0]
+                reason = f"pod {pod.name} does not serve {page}: it is gone, or it is not Crier's"
             raise Unreachable(reason) from None
         except BadResponse as problem:
             raise Unreachable(str(problem)) from None
@@ -229,3 +228,8 @@ def _make_unverified_context() -> ssl.SSLContext:
 def _describe_error(problem: urllib3.exceptions.HTTPError) -> str:
     text = str(problem)
     return re.sub(r"^\[Errno \d+\] ", "", text.rpartition(": ")[2] or text)
+
+
+def add_query(page: str, **parameters: str) -> str:
+    """Return a page with further query parameters."""
+    return f"{page}{'&' if '?' in page else '?'}{urlencode(parameters)}"

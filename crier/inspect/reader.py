@@ -24,7 +24,7 @@ import trio
 
 from crier.inspect.cluster import ClusterState, Controller, Speaker
 from crier.inspect.objects import Event, ProgramPod
-from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable
+from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable, add_query
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS, MAX_LISTED, DocumentCompleter
 from crier.inspect.speaker_documents import (
     ControllerDocument,
@@ -98,7 +98,7 @@ class Source:
     labels: str = ""
     """Label selector of the objects."""
     optional: bool = False
-    """True if a missing permission is no error, because the roles of older versions do not grant it."""
+    """True if a missing permission is no error, because a user's role for MetalLB need not grant it."""
 
 
 SOURCES: Final = (
@@ -341,7 +341,7 @@ class ClusterReader:
 
         The controller needs its node to forward packets.  A speaker does not, as it has the node's network.
         """
-        dead = {port.name for port in host.gossip if port.node_answers is False} if host else set()
+        dead = {port.name for port in host.gossip if not port.node_answers} if host else set()
         not_forwarding = {test.node for test in status.failed_tests}
         if host and host.sysctls.get("all", {}).get("forwarding") == 0:
             not_forwarding.add(host.node)
@@ -356,9 +356,8 @@ class ClusterReader:
             self._speakers[pod.name] = Speaker(newest, error=error)
 
     async def _fetch_status(self, pod: ProgramPod, options: ReadOptions, view: str) -> SpeakerDocument:
-        # The query after `#` is sent in a header, which older speakers ignore.
         path = "/status?lan=now" if options.recheck_lan and view == "all" else "/status"
-        document = await self._pods.fetch(pod, f"{path}#view={view}", SpeakerDocument)
+        document = await self._pods.fetch(pod, add_query(path, view=view), SpeakerDocument)
         # `complete` expands the compact JSON.  The view `own` must wait until all full views have arrived.
         return document if document.view == "own" else self._completer.complete(document)
 
@@ -372,7 +371,7 @@ class ClusterReader:
         if not options.why or not is_affordable:
             return None
         query = urlencode({"view": view, "only": options.why_only})
-        return self._completer.complete_why(await self._pods.fetch(pod, f"/why#{query}", WhyDocument))
+        return self._completer.complete_why(await self._pods.fetch(pod, f"/why?{query}", WhyDocument))
 
     async def _fetch_host(self, pod: ProgramPod) -> Speaker:
         """Return a speaker with only its `/host`, or with the reason why that is missing."""

@@ -22,7 +22,7 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.webhooks import Webhook, decode_webhooks
 from crier.kube.model.wire import decode_meta
-from crier.policy.common_mistakes import is_legacy_metallb_config
+from crier.policy.common_mistakes import is_config_map_format
 
 CONFIGURATION: Final = (
     resources.IP_ADDRESS_POOLS,
@@ -108,7 +108,7 @@ async def read_surroundings(api: Api, namespace: str) -> Surroundings:
             nursery.start_soon(list_all, kind)
         text = await _read_config_map(api, "kube-system", "kube-proxy", "config.conf")  # only kubeadm has it
         # MetalLB 0.12 was configured by the key "config" of the ConfigMap "config".
-        is_old = is_legacy_metallb_config(await _read_config_map(api, namespace, "config", "config"))
+        is_old = is_config_map_format(await _read_config_map(api, namespace, "config", "config"))
     unread = {
         name: f"you may not list {kind.plural}{' of all namespaces' if kind.namespaced else ''}"
         for kind, name in _INPUTS.items()

@@ -73,7 +73,7 @@ def explain_misaligned_cidr(text: str) -> str:
     )
 
 
-def is_legacy_metallb_config(text: str) -> bool:
+def is_config_map_format(text: str) -> bool:
     """Return whether the key `config` of a ConfigMap has pools in the form of MetalLB 0.12."""
     return re.search(r"^ *address-pools *:", text, re.MULTILINE) is not None
 

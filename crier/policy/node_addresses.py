@@ -22,7 +22,6 @@ from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import parse_annotation
 from crier.kube.model.node_facts import NodeFacts
-from crier.kube.model.states import PublishedFacts
 
 STOP_COPYING: Final = "if it is kube-vip, set its svc_enable to false"
 """The remedy for a program that puts the addresses of Services on its node's interface."""
@@ -44,9 +43,7 @@ class NodeAddress:
         return f"node {self.node} (interface {self.interface})" if self.interface else f"node {self.node}"
 
 
-def find_node_addresses(
-    nodes: Iterable[Node], claims: Iterable[PublishedFacts]
-) -> dict[Address, NodeAddress]:
+def find_node_addresses(nodes: Iterable[Node], claims: Iterable[NodeFacts]) -> dict[Address, NodeAddress]:
     """Return the node and the interface of each address that a kubelet reports or a speaker claims.
 
     If both name an address, the kubelet's node counts, and only that node's claim adds the interface.

@@ -190,7 +190,7 @@ class _EntryRules:
     def _find_missing_evidence(self, address: Address, node: Node) -> str:
         """Return which report is missing before a new Service may get the address; "" if none is."""
         if node.name not in self._reports:
-            return "whose speaker has not reported its ports yet; it may be down, or of an earlier version"
+            return "whose speaker has not reported its ports yet; it may be down, or MetalLB's"
         if self._reports[node.name].omits_ports:
             return f"whose speaker has not reported its ports yet, or finds more than {MAX_LISTENING_PORTS}"
         # A cloud reports an ExternalIP that it translates (1:1 NAT), so no packet arrives with that address.

@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.node_subnets import MAX_SUBNETS, NodeSubnet, parse_annotation
-from crier.kube.model.states import PublishedFacts
 
 MAX_LENGTH: Final = MAX_SUBNETS * 64
 """Limit for the length of one annotation in characters.  A longer one is ignored."""
 
 
 def find_node_subnets(
-    nodes: Iterable[str], leases: Iterable[PublishedFacts]
+    nodes: Iterable[str], leases: Iterable[NodeFacts]
 ) -> Mapping[str, tuple[NodeSubnet, ...]]:
     """Return the subnets of each of these nodes whose speaker has published them.
 

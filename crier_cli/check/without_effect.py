@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from crier.kube.model.annotations import ALLOW_SHARED_IP, SET_BY_USERS
 from crier.kube.resources import Resource
 from crier.ops.text import escape_and_cut, find_unsubstituted_variable
-from crier.policy.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, is_legacy_metallb_config
+from crier.policy.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, is_config_map_format
 from crier_cli.check.documents import Entries, Fields
 
 _FIELDS: Final = (
@@ -47,7 +47,7 @@ def get_mapping(document: Any, *keys: str) -> Fields:
 def find_old_configuration(document: Fields) -> Iterator[Remark]:
     """Find the ConfigMap that configured MetalLB up to 0.12.  Crier reads only custom resources."""
     data = get_mapping(document, "data")
-    if document.get("kind") == "ConfigMap" and is_legacy_metallb_config(str(data.get("config"))):
+    if document.get("kind") == "ConfigMap" and is_config_map_format(str(data.get("config"))):
         yield Remark(data.lines["config"], f"data.config: {OLD_CONFIG_MAP}", OLD_CONFIG_MAP_FIX)
 
 

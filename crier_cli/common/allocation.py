@@ -51,7 +51,7 @@ def configure(
     """Give the allocator these pools, and what the cluster knows about the LAN."""
     resolved, faulty = resolve_pools(cluster.dynamic_pools, pools), {each.name for each in problems}
     run_at_once(allocator.use_pools_in_steps(resolved, faulty, cluster.read_at))
-    allocator.set_nodes(cluster.nodes, cluster.node_leases, cluster.peers, cluster.read_at)
+    allocator.set_nodes(cluster.nodes, cluster.leases, cluster.peers, cluster.read_at)
     allocator.set_node_entries(read_node_entries(cluster, allocator.table.pools))
 
 

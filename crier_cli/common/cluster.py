@@ -8,12 +8,11 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeVar
-from urllib.parse import urlencode
 
 import trio
 
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.pod_client import Unreachable
+from crier.inspect.pod_client import Unreachable, add_query
 from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
 from crier.kube.model.addresses import Address, parse_valid_addresses
@@ -117,14 +116,11 @@ async def fetch_from_speakers(
     errors: dict[str, str] = {}
 
     async def fetch(speaker: Speaker, view: str) -> None:
-        # A query after `#` is sent in a header, which older speakers ignore.
-        query = urlencode({"view": view, "only": ",".join(only)})
+        page = add_query(path, view=view, only=",".join(only))
         # Some callers poll, so they must not wait long for a node that is down.
         timeout = SHORT_TIMEOUT if speaker.error else math.inf
         try:
-            documents[speaker.node] = await command.pods.fetch(
-                speaker.pod, f"{path}#{query}", document_type, timeout
-            )
+            documents[speaker.node] = await command.pods.fetch(speaker.pod, page, document_type, timeout)
         except Unreachable as problem:
             errors[speaker.node] = str(problem)
 

@@ -280,8 +280,8 @@ def elect(cluster: ClusterState) -> Election:
     services = {key: without_foreign_addresses(each, pools) for key, each in cluster.services.items()}
     # No speaker announces an address that certainly belongs to a gateway, a BGP peer, an API server or a
     # node.  The exception is an API server that is reached through a LoadBalancer Service.
-    hosts = find_confirmed_hosts(cluster.node_leases, cluster.peers)
-    node_addresses = find_confirmed_addresses(cluster.nodes.values(), cluster.node_leases)
+    hosts = find_confirmed_hosts(cluster.leases, cluster.peers)
+    node_addresses = find_confirmed_addresses(cluster.nodes.values(), cluster.leases)
     speakers = read_availability(cluster)
     view = ClusterView(
         services,
@@ -290,7 +290,7 @@ def elect(cluster: ClusterState) -> Election:
         configuration,
         without_api_server_vips(hosts | node_addresses, services.values()),
         has_metallb_election(cluster),
-        find_node_subnets(cluster.nodes, cluster.node_leases),
+        find_node_subnets(cluster.nodes, cluster.leases),
         announcing=find_announcing_nodes(cluster.l2_statuses),
     )
     options = cluster.speaker_options

@@ -1,7 +1,6 @@
 """The TCP echo server behind the test Services that `crier verify` creates.
 
-It runs in a pod, as `python -m crier.cli._verify.backend PORT`.  That module only starts this one; earlier
-releases know only that name.
+A pod runs `main`, with the port as its argument.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The test client of `crier verify`, which runs in a pod on each node until it is deleted.
 
-    python -m crier.cli._verify.client [--lan] INTERVAL ADDRESS...    (an alias of this module)
+    [--lan] INTERVAL ADDRESS...    (the arguments with which a pod runs `main`)
 
 It connects to each test Service's VIP again and again: through the node's kernel and, with --lan, with raw
 frames as another host on the LAN would.  Each second it writes a `Report` to its log, where `crier verify`
@@ -124,7 +124,7 @@ async def run(addresses: tuple[str, ...], interval: float, *, lan: bool) -> None
 
 
 def main() -> None:
-    """Run the client.  Pods call this through `crier.cli._verify.client`, which older images have, too."""
+    """Run the client."""
     flags = argparse.ArgumentParser(description=__doc__)
     flags.add_argument("--lan", action="store_true", help="also send queries on the LAN; needs NET_RAW")
     flags.add_argument("interval", type=float, help="seconds between two connections to an address")

@@ -56,8 +56,8 @@ class SourcePorts:
     """Some networks from which replies have arrived lately."""
     unreplied: tuple[str, ...] = ()
     """Some servers whose last flow has got no reply."""
-    connections: int | None = None
-    """The number of established TCP connections; None if the speaker is too old to collect evidence."""
+    connections: int = 0
+    """The number of established TCP connections."""
 
     def __str__(self) -> str:
         kept = ", pods keep their own" if self.keeps_source_ports else ""
@@ -163,17 +163,11 @@ def _describe_group(group: Mapping[Sender, SourcePorts], path: str, *, has_repli
         return step_finding(
             StepName.EGRESS, "ok", f"{pods} {verb} {path}; {networks} replied {age}{unreplied}", grade="seen"
         )
-    text = f"not tested: {pods} should send {path}, but {_explain_no_evidence(reports)}{unreplied}"
+    text = f"not tested: {pods} should send {path}, but conntrack shows no recent reply{unreplied}"
     # If the pods have tried servers and none has replied, `crier why` must not say "It works".  Any symptom
     # on an egress step prevents that; `Symptom` has no value of its own for silent servers.
     symptom = Symptom.NODE_SILENT if servers else Symptom.NONE
     return Finding("skipped", text, grade="seen", check=StepName.EGRESS, symptom=symptom)
-
-
-def _explain_no_evidence(addresses: Iterable[SourcePorts]) -> str:
-    if all(each.connections is None for each in addresses):
-        return "the speaker there is too old to report replies"
-    return "conntrack shows no recent reply"
 
 
 def make_senders_table(senders: Sequence[Sender], max_nodes: int | None = None) -> Table:

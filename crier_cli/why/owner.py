@@ -69,7 +69,7 @@ class OwnerExplainer:
                 yield explain_owner_outside_subnet(self._owner, str(subnet), node)
 
     def _describe_reason(self, vips: Sequence[VipLine]) -> str:
-        """Return the reported reason.  Older speakers report none, so then return that of `election`."""
+        """Return the reported reason, or that of `election` if the owner's speaker does not answer."""
         reasons = [(vip.reason, vip.reason_until) for vip in vips if vip.reason and vip.owner == self._owner]
         if (choice := self._election.choose_owner(self._decision)) and choice.node == self._owner:
             reasons.append((choice.reason, choice.until))

@@ -262,7 +262,7 @@ class ServicePath:
             )
 
     def _guess_obstacle(self) -> Finding | None:
-        """Return why no node may announce the Service, for speakers that do not answer or are too old."""
+        """Return why no node may announce the Service, for speakers that do not answer."""
         obstacle = explain_no_candidate(self._decision, has_bgp=bool(self.cluster.peers))
         if obstacle is None or not self.cluster.speakers or any(vip.protocols for vip in self.vips):
             return None

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from crier.diagnosis.legacy_messages import read_remedy
+from crier.ops.remedies import Remedy
 from lab.cluster import Cluster
 from lab.errors import LabError
 from lab.host import netns
@@ -84,8 +84,8 @@ class Stage:
         """The hosts that faults have connected to the LAN."""
         self.victim = ""
         """The node on which an earlier step has injected the fault."""
-        self.remedy = ""
-        """The remedy that `crier` has named; "" if it has named none."""
+        self.remedy = Remedy("")
+        """The remedy that `crier` has named; empty if it has named none."""
 
     @property
     def router(self) -> Router:
@@ -148,7 +148,7 @@ class Stage:
 
         Raises LabError if there is no command, or if it fails.
         """
-        words, command, _ = read_remedy(self.remedy)
+        words, command, _ = self.remedy
         if not command:
             raise LabError(f"the remedy has no command: {self.remedy}")
         if nodes := _NODE.findall(words.rpartition("; ")[2].rpartition("on ")[2]):

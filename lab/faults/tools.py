@@ -13,7 +13,7 @@ import re
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import redirect_stderr, redirect_stdout
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final
 
@@ -42,6 +42,8 @@ class Statement:
     text: str
     """The finding, and the object that it is about."""
     remedy: str = ""
+    command: str = field(default="", kw_only=True)
+    """The shell command with which `remedy` ends."""
     is_first: bool = False
     """True for the first problem of `status` and for the conclusion of `why`, which people read first."""
 
@@ -192,12 +194,26 @@ def _read(tool: str, document: Object) -> Iterator[Statement]:
         yield Statement(tool, "ok", "no problem")
     if tool == "why":
         state = "fail" if document["grade"] else "ok"  # only a conclusion that names a problem has a grade
-        yield Statement(tool, state, document["conclusion"], document["remedy"], is_first=True)
+        yield Statement(
+            tool,
+            state,
+            document["conclusion"],
+            document["remedy"],
+            is_first=True,
+            command=document["command"],
+        )
     is_first = tool == "status"
     for entry in document[key]:
         state = str(entry.get("severity") or entry["state"])
         about = entry.get("about") if entry.get("about") != entry.get("check") else ""  # as people see it
         text = ": ".join(filter(None, (about, entry["text"])))
         remedy = str(entry.get("remedy") or entry.get("advice") or "")
-        yield Statement(tool, state, text, remedy, is_first=is_first and state not in HARMLESS_STATES)
+        yield Statement(
+            tool,
+            state,
+            text,
+            remedy,
+            is_first=is_first and state not in HARMLESS_STATES,
+            command=entry.get("command", ""),
+        )
         is_first = is_first and state in HARMLESS_STATES

@@ -10,7 +10,6 @@ A Service asks for one IPv4 address by default.  A refusal ends with why each po
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
@@ -18,11 +17,9 @@ import pytest
 
 from allocator.status import writer as config_status_writer
 from crier.kube import resources
-from crier.kube.model.states import Condition, condition_document
 from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES, Resource
-from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
+from tests.allocator.clusters import SYSTEM, Cluster, open_controller
 from tests.allocator.conftest import OpenCluster
-from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
 
@@ -197,27 +194,3 @@ async def test_faulty_advertisements_get_events_and_allocation_goes_on(open_any_
             "poolReconcilerValid"
         ]
         assert cluster.configuration_state()["result"] == "Valid"
-
-
-@on_virtual_clock
-async def test_the_condition_of_older_controllers_is_removed() -> None:
-    """Older releases of Crier wrote `former`.  MetalLB's tests compare whole objects, and fail on it."""
-    async with open_cluster() as cluster:
-        body = {"metadata": {"name": "controller"}}
-        await cluster.api.create(resources.CONFIGURATION_STATES, body, namespace=SYSTEM)
-        former = Condition("configurationReviewed", "True", "Reconciled")  # type, status, reason
-        await cluster.api.apply(
-            resources.CONFIGURATION_STATES,
-            condition_document("controller", SYSTEM, former, datetime.now(UTC)),
-            namespace=SYSTEM,
-            subresource="status",
-            field_manager="configurationReview",
-        )
-        async with open_controller(cluster):
-            await until(lambda: cluster.configuration_state().get("result") == "Valid")
-            await until(
-                lambda: (
-                    [each["type"] for each in cluster.configuration_state()["conditions"]]
-                    == ["poolReconcilerValid"]
-                )
-            )

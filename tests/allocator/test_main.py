@@ -115,7 +115,7 @@ def test_another_controller_takes_over(api: Server, number: signal.Signals) -> N
             standby = json.loads(two.ask("/status"))
             assert (standby["leading"], standby["synced"]) == (False, False)
             # --pod-failover is off.  `pod_failover_inactive` only says why it cannot work while it is on.
-            assert (standby["pod_failover_enabled"], standby["pod_failover_inactive"]) == (False, "")
+            assert standby["pod_failover_inactive"] == ""
             assert json.loads(one.ask("/status"))["leading"] is True
             metrics = two.ask("/metrics").decode()
             assert "crier_controller_leading 0" in metrics

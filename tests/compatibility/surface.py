@@ -1,8 +1,8 @@
-"""Lists what users and other programs can rely on, with one line for each thing.
+"""Lists what the user docs show to users and programs, with one line for each thing.
 
-    PYTHONPATH=CHECKOUT python tests/compatibility/surface.py > tests/compatibility/VERSION.txt
+    python tests/compatibility/surface.py > tests/compatibility/released.txt
 
-It lists the source that Python finds first.  Run it for each release, and keep the result.
+Run it for each release.  README.md says more.
 """
 
 from __future__ import annotations
@@ -45,17 +45,10 @@ DOCUMENTS = {
     "crier rebalance": "crier_cli.rebalance:Rebalanced", "crier simulate": "crier_cli.simulate:Simulation",
     "crier status": "crier.diagnosis.overview:Overview", "crier undrain": "crier_cli.undrain:Undrained",
     "crier verify": "crier_cli.verify.command:Verification", "crier why": "crier_cli.why.command:Explanation",
-    "crier-controller /status": "crier.inspect.speaker_documents:ControllerDocument",
-    "crier-speaker /host": "crier.inspect.speaker_documents:HostDocument",
-    "crier-speaker /routes": "crier.inspect.speaker_documents:RoutesDocument",
-    "crier-speaker /status": "crier.inspect.speaker_documents:SpeakerDocument",
-    "crier-speaker /why": "crier.inspect.speaker_documents:WhyDocument",
 }  # fmt: skip
-"""The classes of the JSON documents."""
+"""The classes of the documents of `-o json`."""
 HANDED_OUT = ("Events", "Member")
 """Classes whose objects the library makes, so their constructors may change."""
-ENUM_PARAMETERS = ("value", "names", "module", "qualname", "type", "start", "boundary")
-"""Python's own parameters of every enumeration.  The released lists have them, but Python 3.13 hides them."""
 NAME = re.compile(r"(crier\.dev|metallb\.io|metallb\.universe\.tf)/(?!v\d)[\w-]+")
 
 
@@ -64,7 +57,7 @@ def surface() -> set[str]:
     return {
         *commands(), *settings(), *routes(), *metrics(), *names_in_modules(), *custom_resources(),
         *schema("chart", json.loads((ROOT / "manifests/chart/values.schema.json").read_text("utf-8"))),
-        *documents(), *libraries(), *verify_modules(),
+        *documents(), *libraries(),
     }  # fmt: skip
 
 
@@ -121,21 +114,6 @@ def options(program: str, parser: argparse.ArgumentParser) -> Iterator[str]:
             yield from (f"{program} {flag} {value}" for value in values)
             if action.required and (action.option_strings or action.nargs not in ("?", "*")):
                 yield f"needs {program}: {flag}"
-
-
-def verify_modules() -> Iterator[str]:
-    """Yield the modules that `crier verify` runs in the cluster's image, which may be of another version."""
-    from crier.cli._verify import backend, client
-    from crier_cli.verify import reports
-    from crier_cli.verify.backend import GREETING
-
-    program = f"python -m {client.__name__}"
-    yield from options(program, parser_of(client.main))
-    yield from fields(f"{program}:", reports.Report)
-    with patch("sys.argv", ["program", "8080"]), patch("signal.signal"), patch("trio.run") as run:
-        runpy.run_path(backend.__file__, run_name="__main__")
-    yield f"python -m {backend.__name__} 8080 listens at port {run.call_args.args[-1]}"
-    yield f"python -m {backend.__name__} greets with {GREETING!r}"
 
 
 def settings() -> Iterator[str]:
@@ -238,7 +216,7 @@ def documents() -> Iterator[str]:
     for document, place in DOCUMENTS.items():
         module, _, name = place.partition(":")
         yield from fields(f"{document}:", getattr(importlib.import_module(module), name))
-    for line in fields("", StandaloneDocument):  # the lists of the releases have these fields without paths
+    for line in fields("", StandaloneDocument):  # without their paths
         yield f"crier-speaker --vip /status: {line.split()[-1]}"
     for node in ast.walk(ast.parse((ROOT / "lab/demo/report.py").read_bytes())):
         if getattr(node, "name", "") == "document":
@@ -297,10 +275,7 @@ def exported(module: ModuleType) -> Iterable[str]:
 def function(place: str, value: Any) -> Iterator[str]:
     """Yield a function or class with the parameters that callers can name."""
     yield place
-    if place.rpartition(".")[2] in HANDED_OUT:
-        return
-    if isinstance(value, enum.EnumMeta):
-        yield from (f"{place}({name})" for name in ENUM_PARAMETERS)
+    if place.rpartition(".")[2] in HANDED_OUT or isinstance(value, enum.EnumMeta):
         return
     try:
         parameters = list(inspect.signature(value).parameters.values())
@@ -325,5 +300,15 @@ def texts() -> set[str]:
     return {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
 
 
+def is_documented(line: str, root: Path = ROOT) -> bool:
+    """Return False for a library's name that its README lacks.  The references have all other lines."""
+    library, dot, rest = line.removeprefix("needs ").partition(".")
+    if not dot or library not in ("memberlist", "bgp_lite"):
+        return True
+    words = re.findall(r"\w+", (root / library / "README.md").read_text("utf-8"))
+    # Callers must give a required parameter, whether the README names it or not.
+    return {*re.findall(r"\w+", rest.partition(": ")[0])} <= {*words}
+
+
 if __name__ == "__main__":
-    print("\n".join(sorted(surface())))
+    print("\n".join(sorted(filter(is_documented, surface()))))

@@ -1,8 +1,8 @@
-"""Everything on which users and programs could rely in an earlier release is still there.
+"""Everything that the user docs of the last release show is still there.
 
-Each `*.txt` in this folder lists what one release offered, one thing to a line: flags, metrics, fields,
-routes, reasons of Events.  `surface()` makes the same list of the present source.  A line "needs A: B" says
-that users of A must give the argument or field B.
+`released.txt` lists it, one thing to a line: flags, metrics, fields, routes, reasons of Events.
+`surface()` lists what the present source offers.  A line "needs A: B" says that users of A must give the
+argument or field B.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import pytest
 
 from tests.compatibility import surface
 
-RELEASES = sorted(Path(__file__).parent.glob("*.txt"))
+RELEASED = Path(__file__).with_name("released.txt").read_text("utf-8").splitlines()
 
 
 @pytest.fixture(scope="module")
@@ -22,9 +22,8 @@ def today() -> set[str]:
     return surface.surface()
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda file: file.stem)
-def test_nothing_is_missing(release: Path, today: set[str]) -> None:
-    before = {line for line in release.read_text("utf-8").splitlines() if not line.startswith("needs ")}
+def test_nothing_is_missing(today: set[str]) -> None:
+    before = {line for line in RELEASED if not line.startswith("needs ")}
     gone = before - today
     texts = surface.texts() if gone else set()
     # `surface()` may miss a reason or a route, so it suffices that `texts`, all string literals, have it.
@@ -35,11 +34,9 @@ def test_nothing_is_missing(release: Path, today: set[str]) -> None:
     assert not gone
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda file: file.stem)
-def test_nothing_that_existed_needs_more(release: Path, today: set[str]) -> None:
+def test_nothing_that_existed_needs_more(today: set[str]) -> None:
     """A new argument or field of something older must be optional."""
-    before = release.read_text("utf-8").splitlines()
-    new = [line for line in today.difference(before) if line.startswith("needs ")]
+    new = [line for line in today.difference(RELEASED) if line.startswith("needs ")]
     owners = {line: line.removeprefix("needs ").partition(": ")[0] for line in new}
     owner_patterns = {line: re.compile(rf"{re.escape(owner)}\b") for line, owner in owners.items()}
-    assert not [line for line, owner in owner_patterns.items() if any(map(owner.match, before))]
+    assert not [line for line, owner in owner_patterns.items() if any(map(owner.match, RELEASED))]

@@ -177,7 +177,7 @@ def _document(
         SpeakerMember(member, "192.0.2.1", 7946, "dead" if member in dead else "alive", member not in dead)
         for member in NODES
     )
-    return SpeakerDocument(name, "1", True, members, tuple(reports), tests_half_open=True)
+    return SpeakerDocument(name, "1", True, members, tuple(reports), time=AT)
 
 
 def change_documents(state: ClusterState, **fields: Any) -> ClusterState:

@@ -44,7 +44,7 @@ class Speakers:
 
     async def fetch(self, pod: Any, path: str, *_: object) -> VerdictDocument | SpeakerDocument:
         if path.startswith("/why"):  # a request to send test SYNs through the node `to`
-            (target,) = parse_qs(path.partition("#")[0])["to"]
+            (target,) = parse_qs(path.partition("?")[2])["to"]
             return VerdictDocument(pod.node, judge(self._test(target), self._test(pod.node)))
         # As the controller does if clients get no replies: move the VIP back, and avoid the new node.
         annotations = await self.read_annotations()

@@ -17,6 +17,7 @@ import pytest
 import trio
 
 from crier.diagnosis.overview import overview
+from crier.inspect.bpf_problems import ProblemCode
 from crier.inspect.cluster import ClusterState
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
@@ -67,7 +68,7 @@ def test_each_subcommand_names_the_nodes_and_the_reason_and_finds_no_failure() -
 
 def test_a_refusal_of_the_kernel_is_a_problem_with_the_words_of_the_verifier() -> None:
     why = "Linux 8.0.0 refuses the BPF program: Permission denied (verifier: R2 !read_ok)"
-    state = keeping(WORKS, KeepingStatus(enabled=True, problem=why), WORKS)
+    state = keeping(WORKS, KeepingStatus(enabled=True, problem=why, code=ProblemCode.KERNEL_REFUSES), WORKS)
     (problem,) = overview(state).problems
     assert problem.severity == "warning"
     assert str(problem).startswith("iris2:")
@@ -108,7 +109,7 @@ async def test_a_drain_counts_the_connections_and_can_wait_for_them(
 
     async def fetch(pod: ProgramPod, path: str, *_: object) -> SpeakerDocument:
         await trio.lowlevel.checkpoint()
-        assert (pod.node, path.partition("#")[0]) == ("iris1", "/status?connections=now")
+        assert (pod.node, path.partition("&")[0]) == ("iris1", "/status?connections=now")
         if isinstance(count := next(answers, counts[-1]), str):
             raise Unreachable(count)
         by_vip = None if count is None else {"10.20.30.1": count, "2001:db8::1": count}

@@ -32,15 +32,13 @@ def with_controllers(**fields: Any) -> ClusterState:
 @pytest.mark.parametrize(
     ("state", "said"),
     [
-        (with_controllers(pod_failover_enabled=False), []),
         (
-            with_controllers(pod_failover_enabled=True, pod_failover_inactive="old"),
+            with_controllers(pod_failover_inactive="old"),
             [("ok", "is inactive: old")],
         ),
-        (with_controllers(pod_failover_enabled=True), []),
-        (with_controllers(), []),  # its documents lack these fields
+        (with_controllers(), []),
     ],
-    ids=["off", "inactive", "on", "earlier version"],
+    ids=["inactive", "on or off"],
 )
 async def test_only_doctor_says_it_and_only_once(
     state: ClusterState, said: list[tuple[str, str]], monkeypatch: pytest.MonkeyPatch

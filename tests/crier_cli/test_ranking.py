@@ -54,7 +54,8 @@ def test_the_mildest_doubt_wins(choose):
         (
             {
                 "members": tuple(
-                    SpeakerMember(each, reachable=True, flapping=each == "iris3") for each in NODES
+                    SpeakerMember(each, reachable=True, doubt=Reason.FLAPPING if each == "iris3" else "")
+                    for each in NODES
                 )
             },
             "iris2",

@@ -94,7 +94,7 @@ def test_a_command_is_never_wrapped_so_people_can_paste_it(monkeypatch: pytest.M
 
 def test_an_advertisement_in_another_namespace_explains_the_missing_one() -> None:
     state = cluster(l2_advertisements=())
-    why = HinderedServices("no L2Advertisement selects it", "create an L2Advertisement", "", ("default/web",))
+    why = HinderedServices("no L2Advertisement selects it", services=("default/web",), fix="ADVERTISE")
     misplaced = Surroundings((ObjectName("L2Advertisement", "default", "lan"),))  # not in metallb-system
     problem, ignored = overview(
         replace(change_documents(state, unannounced=(why,)), surroundings=misplaced)

@@ -156,8 +156,7 @@ class StatusPage:
             with suppress(Unreachable):
                 # `keeping` is the part of the speaker's status about connection persistence, which keeps
                 # connections open when a VIP moves, and so tracks them.  `view=own` shortens the document.
-                # After the `#`, it is sent in a header, which older speakers ignore.
-                path = "/status?connections=now#view=own"
+                path = "/status?connections=now&view=own"
                 document = await self._pods.fetch(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)
                 if document.keeping.connections is not None:
                     counts[speaker.node] = sum(document.keeping.connections.values())

@@ -212,7 +212,7 @@ class PodFailover:
         return Evidence(
             reports={report.speaker: report.down for report in self._reports.objects.values()},
             # Above 60 speakers, a hash chooses 30 of them to report each node, and 20 reports suffice.
-            # `is_chosen` marks the speakers that follow this rule; older ones report all nodes.
+            # `is_chosen` marks the speakers that follow this rule; in a small cluster none does.
             chosen={report.speaker for report in self._reports.objects.values() if report.is_chosen},
             speakers=self._count_speakers(),
             nodes={name: node.ready for name, node in self._nodes.objects.items()},

@@ -44,7 +44,7 @@ class Evidence:
     reports: Mapping[str, Mapping[str, float]]
     """For each speaker, by the name of its node: the nodes that it reports as down, and the Unix time."""
     chosen: AbstractSet[str] = frozenset()
-    """The speakers that report only the nodes for which they are chosen.  Older speakers report all."""
+    """The speakers that report only the nodes for which they are chosen.  The others report all."""
     speakers: int
     """Number of speakers that should run, including those on failed nodes."""
     nodes: Mapping[str, bool]

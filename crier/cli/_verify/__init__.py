@@ -1,1 +1,1 @@
-"""The names by which every version of `crier verify` starts its pods, whichever image they run."""
+"""Forwards to `crier_cli.verify`."""

@@ -18,7 +18,6 @@ from bgp_lite.errors import Explanation
 from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
-from crier.diagnosis.legacy_messages import LIKELY_CAUSE, read_session_error
 from crier.diagnosis.scales import Severity
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.ops.remedies import Remedy, tcpdump_remedy
@@ -27,6 +26,8 @@ from crier.ops.text import short_list
 BGP_FILTER: Final = ("tcp", "port", "179")
 BFD_FILTER: Final = ("udp", "port", "3784", "or", "4784")
 """The tcpdump filters for both protocols."""
+LIKELY_CAUSE: Final = ". Likely cause: "
+"""Separates what was observed from its cause, in the explanation of a failed session."""
 
 
 class SessionFault(NamedTuple):
@@ -55,7 +56,7 @@ def _find_held_down(survey: Survey) -> Iterator[Finding]:
     text = "it keeps failing, so routers prefer the other nodes (a worse MED)"
     until = "that ends when it has worked for a minute; each relapse doubles this time, up to an hour"
     remedy = Remedy("check its link, power and load (docs/reference/limits.md#a-node-that-keeps-failing)")
-    nodes = sorted({node for node, session, _ in _find_sessions(survey) if session.held_down})
+    nodes = sorted({node for node, session in _find_sessions(survey) if session.held_down})
     finding = Finding("warning", text, remedy, grade="seen", evidence=until)
     return merge_findings("Node", ((node, finding) for node in nodes))
 
@@ -63,11 +64,11 @@ def _find_held_down(survey: Survey) -> Iterator[Finding]:
 def _find_failed(survey: Survey) -> Iterator[Finding]:
     """Yield the failed sessions, as mere warnings if another node's session with the peer works."""
     reachable_peers, failed = set(), []
-    for node, session, addresses in _find_sessions(survey):
+    for node, session in _find_sessions(survey):
         if problem := session_problem(session):
-            # Older speakers report problem and remedy as one text.
-            error = session.error or read_session_error(session.last_error, addresses)
-            failed.append(SessionFault(node, session.peer, problem, error))
+            failed.append(
+                SessionFault(node, session.peer, problem, session.error or Explanation(session.last_error))
+            )
         else:
             reachable_peers.add(session.peer)
     # Faults with a known remedy come first.
@@ -85,7 +86,7 @@ def _find_delayed_changes(survey: Survey) -> Iterator[Finding]:
     """
     fix = Explanation(remedy="repair the session of the node that got the new settings")
     held = []
-    for node, session, _ in _find_sessions(survey):
+    for node, session in _find_sessions(survey):
         if session.held:
             problem = f"the session with {session.peer} keeps its old settings, because {session.held}"
             held.append(SessionFault(node, session.peer, problem, fix))
@@ -96,10 +97,10 @@ def _find_delayed_changes(survey: Survey) -> Iterator[Finding]:
 def bfd(survey: Survey) -> Iterator[Finding]:
     """Report established BGP sessions whose BFD session is not up."""
     failed = []
-    for node, session, _ in _find_sessions(survey):
+    for node, session in _find_sessions(survey):
         if session.bfd not in ("", "Up") and session.state == ESTABLISHED:
             problem = f"the session with {session.peer}: BFD is {session.bfd}"
-            error = session.bfd_parts or read_session_error(session.bfd_error)  # older speakers, and FRR
+            error = session.bfd_parts or Explanation(session.bfd_error)  # FRR gives only a text
             failed.append(SessionFault(node, session.peer, problem, error))
     return (replace(each, symptom=Symptom.NODE_SILENT) for each in _merge_faults(survey, failed, BFD_FILTER))
 
@@ -122,15 +123,10 @@ def affinity(survey: Survey) -> Iterator[Finding]:
     )
 
 
-def _find_sessions(survey: Survey) -> Iterator[tuple[str, SpeakerBgpSession, tuple[str, ...]]]:
-    """Yield each session, with the name and the addresses of its node."""
-    for speaker in survey.cluster.speakers:
-        if speaker.document is None:
-            continue
-        node = survey.cluster.nodes.get(speaker.node)
-        addresses = node.internal_ips if node else ()
-        for session in speaker.document.bgp:
-            yield speaker.node, session, (*addresses, speaker.pod.ip)
+def _find_sessions(survey: Survey) -> Iterator[tuple[str, SpeakerBgpSession]]:
+    """Yield each session with the name of its node."""
+    reports = survey.cluster.speaker_reports
+    return ((node, session) for node, document in reports.items() for session in document.bgp)
 
 
 def _merge_faults(

@@ -133,7 +133,7 @@ def _describe(session: SpeakerBgpSession, peers: _Peers, *, can_be_outbid: bool)
         remedy = peers.advise_annotating(peer.name, words)
         text += f", without BFD or {GOSSIP_FAILOVER_ANNOTATION}"  # `crier why` prints no remedy for a hint
         return Finding("hint", text, remedy, grade="follows", check=StepName.BGP_FAILOVER)
-    why = session.failover_problem or "a speaker is too old for it"
+    why = session.failover_problem or "the speaker gives no reason"
     remedy = Remedy("docs/guides/bgp.md#fail-over-without-bfd says when it starts; otherwise use BFD")
     evidence = f"failover by gossip is not in effect: {why}"
     return Finding("hint", text, remedy, grade="seen", evidence=evidence, check=StepName.BGP_FAILOVER)

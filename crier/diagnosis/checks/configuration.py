@@ -188,7 +188,7 @@ def external_ips(survey: Survey) -> Iterator[Finding]:
     cluster = survey.cluster
     known_addresses = {
         *cluster.services_by_vip,
-        *map(str, find_node_addresses(cluster.nodes.values(), cluster.node_leases)),
+        *map(str, find_node_addresses(cluster.nodes.values(), cluster.leases)),
     }
     for key, service in sorted(cluster.services.items()):
         unknown = [address for address in service.external_ips if address not in known_addresses]

@@ -114,7 +114,7 @@ def ports(survey: Survey) -> Iterator[Finding]:
     yield from _check_keys(survey, port_tests, key_mismatches)
     # A pair is `silent` if the target replies on no TCP port at all, and `disconnected` if that holds in both
     # directions.
-    silent = {pair for pair, port in port_tests.items() if port.tcp and port.node_answers is False}
+    silent = {pair for pair, port in port_tests.items() if port.tcp and not port.node_answers}
     disconnected = {(source, target) for source, target in silent if (target, source) in silent}
     yield from _check_paths(port_tests, disconnected)
     yield from _check_protocols(survey, port_tests, key_mismatches | disconnected)
@@ -299,8 +299,7 @@ def _check_mtu(survey: Survey, port_tests: PortTests) -> Iterator[Finding]:
     for senders, receivers in _group_pairs(lost):
         fault = _explain_mtu(survey, senders, receivers, lost[senders[0], receivers[0]])
         yield replace(fault, explains=Symptom.SPLIT_BRAIN | Symptom.CLIENTS_FAIL)
-    # Speakers that are too old to report `node_answers` do not test large packets either.
-    if not lost and any(port.node_answers is not None for port in port_tests.values()):
+    if port_tests and not lost:
         yield Finding("ok", "packets of full size arrive between all nodes", check="mtu")
 
 

@@ -35,7 +35,6 @@ SET_STRICT_ARP: Final = (
     "kubectl -n kube-system get configmap kube-proxy -o yaml | sed 's/strictARP: false/strictARP: true/' "
     f"| kubectl apply -f - && {RESTART_PROXIES}"
 )
-RP_FILTER_COUNTER: Final = "TcpExtIPReversePathFilter"
 _DROPPED_PACKETS: Final = "packets with an asymmetric return path"
 MAX_CLOCK_SKEW: Final = 1.0
 """Seconds by which a node's clock may differ from this machine's without a warning."""
@@ -114,28 +113,13 @@ def _has_strict_arp(host: HostDocument) -> bool:
 
 @check("rp_filter", ok="no node drops packets because of reverse path filtering", needs=["hosts"])
 def rp_filter(survey: Survey) -> Iterator[Finding]:
-    """Report strict reverse path filtering on nodes with several networks, if it may have dropped packets."""
+    """Report strict reverse path filtering on nodes with several networks, if it has dropped packets."""
     dropping: dict[str, str] = {}
-    without_counter: dict[str, str] = {}
     for node, host in survey.cluster.host_reports.items():
-        if names := _find_strict_interfaces(host):
-            if host.rp_filter_drops is None:  # the speaker is too old to report the kernel's counter
-                without_counter[node] = f"{node} ({', '.join(names)})"
-            elif host.rp_filter_drops:
-                dropping[node] = f"{node} ({', '.join(names)})"
+        if host.rp_filter_drops and (names := _find_strict_interfaces(host)):
+            dropping[node] = f"{node} ({', '.join(names)})"
     if dropping:
         yield _explain_drops(survey.cluster, dropping)
-    if without_counter:
-        yield Finding(
-            "warning",
-            f"rp_filter would drop {_DROPPED_PACKETS}: {short_list(without_counter.values())}",
-            node_remedy(
-                "see whether it does", short_list(without_counter), "nstat", "-asz", RP_FILTER_COUNTER
-            ),
-            make_subjects("Node", *without_counter),
-            grade="possible",
-            explains=Symptom.CLIENTS_FAIL,
-        )
 
 
 def _explain_drops(cluster: ClusterState, dropping: Mapping[str, str]) -> Finding:
@@ -148,7 +132,7 @@ def _explain_drops(cluster: ClusterState, dropping: Mapping[str, str]) -> Findin
         if any(gateway.state == "active" for gateway in document.gateways)
     }
     may_be_old_drops = dropping.keys() <= with_gateway
-    drops = sum(cluster.host_reports[node].rp_filter_drops or 0 for node in dropping)
+    drops = sum(cluster.host_reports[node].rp_filter_drops for node in dropping)
     verb = "has dropped" if may_be_old_drops else "drops"
     words = "if this is client traffic, use loose mode (an interface without an address needs rp_filter=0)"
     return Finding(
@@ -221,5 +205,5 @@ def _check_exclusions(host: HostDocument, remedy: Remedy) -> Iterator[Finding]:
 
 def _compile(patterns: tuple[str, ...]) -> Iterator[re.Pattern[str]]:
     for text in patterns:
-        with suppress(ValueError):  # an older speaker reads the file differently
+        with suppress(ValueError):  # the speaker's document is input like any other
             yield go_regexp.compile_pattern(text)

@@ -208,15 +208,14 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
     is_missed_by_all_speakers = node.asked > 0 and node.reachable_for == 0
     if node.responding or not is_missed_by_all_speakers:
         return None
-    was_tested = any(port.node_answers is not None for port in ports)  # older speakers try no further ports
-    is_silent_on_all_ports = was_tested and not any(port.node_answers for port in ports)
+    is_silent_on_all_ports = bool(ports) and not any(port.node_answers for port in ports)
     causes = ["it has no power", "its network cable or switch port has failed"]
     if is_silent_on_all_ports and node.away:  # an away node replies to pings, so it has power
         text = "it is cut off from the network of the nodes: it answers on no port, only to pings"
         causes = ["one of its cables or switch ports", "a firewall"]
     elif is_silent_on_all_ports:
         text = "it is down, or cut off from the network: it answers on no port"
-    elif not was_tested and not node.away and not pod.terminating and pod.phase != "Pending":
+    elif not ports and not node.away and not pod.terminating and pod.phase != "Pending":
         text = "is down, or its speaker does not run: no other speaker reaches it"
         causes.append("its speaker does not start")
     else:
@@ -227,7 +226,7 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
         advise_checking_kubelet(node.name),
         grade="possible",
         causes=tuple(causes),
-        symptom=Symptom.NODE_SILENT | Symptom.NODE_DOWN if was_tested else Symptom.NODE_SILENT,
+        symptom=Symptom.NODE_SILENT | Symptom.NODE_DOWN if ports else Symptom.NODE_SILENT,
         explains=Symptom.SPLIT_BRAIN
         | Symptom.NO_ARP_REPLY
         | Symptom.PORT_FAILS

@@ -85,9 +85,7 @@ FROM_EXTERNAL_IPS: Final = _declare("placement.crier.dev/from-external-ips", str
 FORMER_ADDRESSES: Final = _declare("crier.dev/former-addresses", str, set_by_users=False)
 """The controller writes the addresses that a Service has lost into this annotation."""
 UNTRIED_ANNOTATION: Final = _declare("probe.crier.dev/untried-addresses", str, set_by_users=False)
-"""The controller lists new addresses here until ARP probes have shown that no other host has them.  The
-prefix differs, because older controllers would warn of an unknown name that begins with `crier.dev`.
-"""
+"""The controller lists new addresses here until ARP probes have shown that no other host has them."""
 NODE_ANNOTATION: Final = _declare("crier.dev/node", values.parse_node_name)
 """The node that should own the addresses.  The controller writes it, and users may change it."""
 CHOSEN_NODE_ANNOTATION: Final = _declare("placement.crier.dev/chosen-node", str, set_by_users=False)

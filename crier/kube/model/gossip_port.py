@@ -1,7 +1,7 @@
 """Reads a speaker's gossip port from its node's Lease, or from its Pod.
 
 Speakers have different ports while a rolling update changes the port, so each publishes its own in the Lease.
-MetalLB's speakers and older ones of Crier do not, but their Pod's flags and variables usually show the port.
+MetalLB's speakers do not, but their Pod's flags and variables usually show the port.
 """
 
 from __future__ import annotations

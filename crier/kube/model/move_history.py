@@ -4,7 +4,7 @@
                                   "why": "no answer from node-1", "cause": "owner_failed"}]}
 
 The history is only shown to users, and decides nothing.  With the UID of another Service, it is a copy.
-Older releases ignore `cause`, and drop it from all entries when they add one.
+A stored entry can lack `cause`.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ _DECODER: Final = msgspec.json.Decoder(_HistoryWire)
 
 
 def translate_old_text(why: str) -> str:
-    """Return the cause for a text that an older release has stored without a code, or "".  For decoders."""
+    """Return the cause for a text that is stored without a code, or "".  For decoders."""
     return next((cause for cause, start in _OLD_TEXTS.items() if re.match(start, why)), "")
 
 

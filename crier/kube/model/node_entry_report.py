@@ -19,7 +19,7 @@ MAX_GATEWAYS: Final = 8
 MAX_LISTENING_PORTS: Final = 500
 """Limit for the ports in a speaker's annotation."""
 MAX_REPORT_LENGTH: Final = 4000
-"""Number of characters of a speaker's annotation that are read.  Earlier versions read the first 400."""
+"""Number of characters of a speaker's annotation that are read."""
 
 PROTOCOLS: Final = ("TCP", "UDP")
 _PORT: Final = re.compile(r"[0-9]{1,5}")

@@ -78,9 +78,9 @@ def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[C
             )
 
 
-def check_legacy_pools(snapshot: Snapshot) -> Iterator[ClusterFinding]:
+def check_address_pools(snapshot: Snapshot) -> Iterator[ClusterFinding]:
     """Yield an error for each AddressPool, a kind of MetalLB that Crier does not read."""
-    for name in snapshot.related.legacy_pools:
+    for name in snapshot.related.address_pools:
         fix = "replace it with an IPAddressPool and an advertisement"
         yield ClusterFinding("error", f"AddressPool {name}", "Crier does not read this kind", fix)
 

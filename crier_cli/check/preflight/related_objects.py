@@ -94,7 +94,7 @@ class RelatedObjects:
     """True if the ConfigMap `bgpextras` has raw configuration for FRR."""
     excluded_interfaces: str = ""
     """The file excludel2.yaml."""
-    legacy_pools: tuple[str, ...] = ()
+    address_pools: tuple[str, ...] = ()
     """The names of AddressPools, MetalLB's old kind of pool."""
     user_frr_configurations: tuple[str, ...] = ()
     """The FRRConfigurations that no speaker has written, as `namespace/name`."""
@@ -126,7 +126,7 @@ async def read_related_objects(api: Api, namespace: str, workload: Metadata) -> 
         has_admission_policies=minor_version is None or minor_version >= 30,
         has_bgp_extras=bool(extras and extras.data.get("extras", "").strip()),
         excluded_interfaces=excluded.data.get("excludel2.yaml", "") if excluded else "",
-        legacy_pools=tuple(each.metadata.name for each in await reader.list(_ADDRESS_POOLS, namespace)),
+        address_pools=tuple(each.metadata.name for each in await reader.list(_ADDRESS_POOLS, namespace)),
         user_frr_configurations=tuple(
             f"{each.metadata.namespace}/{each.metadata.name}"
             for each in await reader.list(_FRR_CONFIGURATIONS, None)

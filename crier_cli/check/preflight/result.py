@@ -87,7 +87,7 @@ def compute_preflight(snapshot: Snapshot, lb_class: str | None) -> Preflight:
     served = _select_services(snapshot, lb_class)
     findings = [
         *checks.check_objects(snapshot, served),
-        *checks.check_legacy_pools(snapshot),
+        *checks.check_address_pools(snapshot),
         *checks.check_managers(snapshot),
         *checks.check_distribution(snapshot),
         *check_webhooks(snapshot),

@@ -17,7 +17,7 @@ from bgp_lite.prefix import Family, Prefix
 from bgp_lite.wire.attributes import DEFAULT_LOCAL_PREF, Path, fits_into_message, graceful_shutdown_path
 from crier.election.candidates import ServiceOptions, find_nodes_allowed_by_endpoints
 from crier.election.cluster_state import ClusterView
-from crier.election.reasons import NotAnnounceable, Obstacle, Reason, find_pool_or_obstacle
+from crier.election.reasons import NamedObstacle, NotAnnounceable, Obstacle, find_pool_or_obstacle
 from crier.kube.model.addresses import Address
 from crier.kube.model.bgpadvertisement import BgpAdvertisement
 from crier.kube.model.endpoints import has_usable_endpoint
@@ -29,7 +29,7 @@ from speaker.controlplane.bgp.config import BgpConfiguration
 from speaker.controlplane.bgp.substitutes import Substitutes
 
 
-class NotRouted(Reason):
+class NotRouted(NamedObstacle):
     """Reasons why this node announces a valid Service to no peer.
 
     The names of the reasons are MetalLB's, except those of the last six, which MetalLB does not have.

@@ -22,7 +22,7 @@ class GossipPeer(NamedTuple):
     address: str
     port: int
     publishes_port: bool
-    """False for a speaker that has not started yet, and for older ones, which dial only their own port."""
+    """False for a speaker that has not started yet, and for MetalLB's, which dial only their own port."""
 
 
 def list_peers(settings: Settings, pods: Iterable[Pod], leases: Iterable[NodeFacts]) -> Iterator[GossipPeer]:
@@ -55,7 +55,7 @@ def make_seeds(settings: Settings, peers: Collection[GossipPeer], own_lease: Nod
     own_address, own_port = str(settings.ml_bind_addr), settings.ml_bind_port
     peers = [peer for peer in peers if peer.address != own_address]
     addresses = tuple(sorted(_format_seed(peer, own_port) for peer in peers))
-    # On the last node of a rollout, only the Lease shows the change.  After an older speaker, only the peers.
+    # On the last node of a rollout, only the Lease shows the change.  After MetalLB, only the peers.
     is_new = find_former_port(settings, own_lease) or any(peer.port != own_port for peer in peers)
     if not peers or not is_new:
         return Seeds(addresses)

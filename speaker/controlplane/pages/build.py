@@ -15,7 +15,7 @@ With `--balance`, a node's *share* is its part of a Service's new connections.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from functools import cached_property
 from heapq import nlargest
@@ -146,9 +146,7 @@ class Snapshot:
         yield from _encode_in_pieces(replace(head, vips=_PLACEHOLDER), b"[]", entries)
 
     def _add_all_members(self, head: SpeakerDocument, view: str) -> SpeakerDocument:
-        # Only older versions of `crier` need these nodes, and they request no view.
-        bypassed_nodes = set() if view == "all" else self._find_bypassed_nodes()
-        members = tuple(_describe_member(each, bypassed_nodes) for each in self._dataplane.member_statuses)
+        members = tuple(map(_describe_member, self._dataplane.member_statuses))
         groups = tuple(map(self._describe_group, self._plan.grouped.groups)) if view == "all" else ()
         return replace(head, members=members, groups=groups)
 
@@ -193,13 +191,6 @@ class Snapshot:
         return tuple(
             LanAnswer(state.address, state.owner, state.answered_by[0], state.answered_at) for state in newest
         )
-
-    def _find_bypassed_nodes(self) -> set[str]:
-        """Return the nodes that own no VIP, although the controller has placed some there."""
-        vips = (vip for vip in self._plan.grouped.vips if vip.address in self._states)
-        # Count only a node that would own the VIP if it worked, because it is in the best tier.
-        placed = {vip.placed_on for vip in vips if self._plan.find_candidates(vip).has_placed_node_first}
-        return placed - {state.owner for state in self._states.values()}
 
     def _find_unannounced(self, *, has_bgp: bool) -> Generator[bytes, None, tuple[HinderedServices, ...]]:
         """Return the Services with an address that no node may announce in layer 2, by the reason.
@@ -322,12 +313,11 @@ def find_shares(weights: NodeWeights) -> dict[str, float]:
     return {name: weight / total for name, weight in weights}
 
 
-def _describe_member(member: MemberStatus, bypassed_nodes: Container[str] = ()) -> SpeakerMember:
+def _describe_member(member: MemberStatus) -> SpeakerMember:
     fields = asdict(member)
     del fields["stopping"], fields["bid"]  # only BGP failover reads them, and its result is in the sessions
     del fields["crashed"], fields["obeys_verdicts"]
-    # `yields`: the node works, but owns none of the VIPs that the controller has placed on it.
-    return SpeakerMember(**fields, yields=member.name in bypassed_nodes and (member.reachable or member.away))
+    return SpeakerMember(**fields)
 
 
 def _encode_in_pieces(document: msgspec.Struct, brackets: bytes, entries: Iterable[bytes]) -> Iterator[bytes]:

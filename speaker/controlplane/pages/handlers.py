@@ -107,7 +107,6 @@ class Documents:
             keeping=KeepingStatus(connections=connections),
             desired_state=DesiredStateStatus(self._sender.generation),
             planned_moves=self._settings.planned_moves,
-            tests_half_open=True,
         )
         head = self._features.add_status(head)
         return Response.long_json(

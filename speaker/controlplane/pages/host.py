@@ -249,7 +249,7 @@ def read_numbers(files: Mapping[str, Path]) -> dict[str, int]:
     return values
 
 
-def count_rp_filter_drops(statistics: Path = Path("/proc/self/net/netstat")) -> int | None:
+def count_rp_filter_drops(statistics: Path = Path("/proc/self/net/netstat")) -> int:
     """Return how many packets reverse path filtering has dropped since the node started.
 
     Netlink does not have this counter.
@@ -259,7 +259,7 @@ def count_rp_filter_drops(statistics: Path = Path("/proc/self/net/netstat")) -> 
         # Two lines begin with `TcpExt:`, one with the counters' names and one with their values.
         names, values = (line.split() for line in lines if line.startswith("TcpExt:"))
         return int(values[names.index("IPReversePathFilter")])
-    return None
+    return 0
 
 
 def is_realtime(pid: int) -> bool:

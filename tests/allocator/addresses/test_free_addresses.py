@@ -20,9 +20,8 @@ from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT
 from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
 from crier.kube.model.node import Node
-from crier.kube.model.node_facts import facts_document
+from crier.kube.model.node_facts import NODE_SUBNETS_ANNOTATION, facts_document
 from crier.kube.model.node_subnets import NodeSubnet
-from crier.kube.model.states import NODE_SUBNETS_ANNOTATION
 from crier.kube.model.taken_addresses import Taken, format_taken, parse_taken
 from crier.ops.clock import unix_time
 from crier.policy.cluster_networks import find_pod_ranges, find_subnet_addresses

@@ -36,17 +36,6 @@ def test_a_lost_address_is_reserved_for_ten_minutes() -> None:
     }
 
 
-def test_the_annotation_of_an_older_speaker_may_disappear_with_its_pod() -> None:
-    """Older speakers have no Lease and list no former addresses, so the controller remembers them."""
-    reserved = ReservedNodeAddresses()
-    lease = NodeFacts(node="a", node_addresses=f"{VIP}=eth0", from_annotations=True)
-    assert reserved.update([], [lease], NOW) == {VIP: NodeAddress("a", "eth0")}
-    assert reserved.update([], [], NOW + 5) == {VIP: NodeAddress("a", "eth0", is_former=True)}
-    assert reserved.update([], [lease], NOW + 9) == {VIP: NodeAddress("a", "eth0")}
-    assert reserved.update([], [], NOW + 10)
-    assert reserved.update([], [], NOW + 10 + FORMER_ADDRESS_GRACE_PERIOD) == {}
-
-
 async def write_speaker_lease(cluster: Cluster, addresses: str, former: dict[Address, float]) -> None:
     """Publish the present `addresses` (ADDRESS=INTERFACE) and the `former` ones of node a."""
     body = facts_document("a", "uid", {"crier.dev/node-addresses": addresses or None}, former, ())

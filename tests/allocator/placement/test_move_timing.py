@@ -51,7 +51,7 @@ def test_an_unused_vip_goes_at_once_to_its_first_pod_and_stays_there(world: Worl
 
 
 @pytest.mark.parametrize("reason", ["", "PODS"])
-def test_a_vip_in_use_does_not_follow_its_pods_even_if_an_older_speaker_offers_that(world, reason) -> None:
+def test_a_vip_in_use_does_not_follow_its_pods_even_if_a_speaker_offers_that(world, reason) -> None:
     world.set_pods("web", node_2="ready")
     world.report_owner("web", "node-1", safe_to="node-2", move_reason=reason)
     world.run_pass()

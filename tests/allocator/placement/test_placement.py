@@ -32,6 +32,7 @@ from allocator.placement.placement import Placement
 from crier.election.candidates import ServiceOptions
 from crier.election.node_order import sort_by_metallb_hash
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
+from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.scheduling import Taint
 from crier.kube.model.states import ConfigurationState
 from tests.allocator.footprint import count_references
@@ -98,11 +99,9 @@ def test_a_new_vip_gets_no_node_whose_interface_in_its_subnet_has_failed() -> No
     inside = "10.20.30.0/24=eth1"
     # Each speaker reports SUBNET=INTERFACE.  "-": b's interface there has failed.  c is not in the subnet.
     subnets = {"a": inside, "b": f"{inside},10.20.30.0/24=-", "c": ""}
-    states = [
-        ConfigurationState(namespace="metallb-system", name=name, node=name, node_subnets=text)
-        for name, text in subnets.items()
-    ]
-    world.placement.set_nodes({name: node(name) for name in "abc"}, states, (), world.now)
+    states = [ConfigurationState(namespace="metallb-system", name=name, node=name) for name in subnets]
+    leases = [NodeFacts(node=name, node_subnets=text) for name, text in subnets.items()]
+    world.placement.set_nodes({name: node(name) for name in "abc"}, states, leases, world.now)
     assert {world.allocate(f"s{number}", f"10.20.30.{number}") for number in range(5)} == {"a"}
 
 
@@ -287,9 +286,10 @@ def test_the_annotation_follows_when_the_controller_learns_of_the_node(world: Wo
 def test_vips_are_spread_evenly_if_the_first_speaker_has_just_started() -> None:
     world = World()
     world.configure()
-    first = ConfigurationState(namespace="metallb-system", name="speaker", node=NODES[0], in_minority=True)
+    first = ConfigurationState(namespace="metallb-system", name="speaker", node=NODES[0])
+    lease = NodeFacts(node=NODES[0], in_minority=True)
     world.placement.set_nodes(
-        {name: node(name) for name in NODES}, [first], (), world.now
+        {name: node(name) for name in NODES}, [first], [lease], world.now
     )  # while booting, all count
     for number in range(10):
         world.allocate(f"s{number}", f"10.20.30.{number}")

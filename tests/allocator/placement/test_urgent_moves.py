@@ -52,27 +52,19 @@ def test_a_vip_leaves_a_cordoned_node_as_soon_as_that_is_safe_and_does_not_retur
     cordon(world, "node-1")
     world.wait(10_000.0)
     assert world.node_of("web") == "node-1"
-    assert report(world, "node-1", safe_to="node-2") == "node-2"
+    assert report(world, "node-1", safe_to="node-2", move_reason="CORDON") == "node-2"
     assert world.events == ["NodeChanged"]
     cordon(world)
     assert report(world, "node-2", safe_to="node-1") == "node-2"
 
 
-def test_the_report_of_an_older_speaker_may_arrive_before_the_cordon(world) -> None:
-    world.set_pods("web", node_2="ready", node_3="ready")
-    assert report(world, "node-1", safe_to="node-2") == "node-1"
-    cordon(world, "node-1")
-    assert world.node_of("web") == "node-2"
-
-
-@pytest.mark.parametrize("reason", ["TERMINATING_POD", "", "of a later release"])
-def test_a_shared_vip_leaves_although_one_of_its_services_has_a_ready_pod_there(reason: str) -> None:
+def test_a_shared_vip_leaves_although_one_of_its_services_has_a_ready_pod_there() -> None:
     world = world_with_web_on_node_1(VIP, local=True)
     world.set_pods("mail", node_1="ready", node_2="ready")
     world.allocate("mail", VIP, local=True)
     world.set_pods("web", node_1="terminating", node_2="ready")
-    world.report_owner("mail", "node-1", safe_to="node-2", move_reason=reason)
-    assert report(world, "node-1", safe_to="node-2", move_reason=reason) == "node-2"
+    world.report_owner("mail", "node-1", safe_to="node-2", move_reason="TERMINATING_POD")
+    assert report(world, "node-1", safe_to="node-2", move_reason="TERMINATING_POD") == "node-2"
 
 
 def test_the_speaker_s_reason_counts_before_the_controller_sees_it(world) -> None:
@@ -84,7 +76,7 @@ def test_the_speaker_s_reason_counts_before_the_controller_sees_it(world) -> Non
 def test_a_vip_does_not_leave_for_another_cordoned_node_or_against_a_user_s_choice(world) -> None:
     world.set_pods("web", node_2="ready", node_3="ready")
     cordon(world, *NODES)
-    assert report(world, "node-1", safe_to="node-2") == "node-1"
+    assert report(world, "node-1", safe_to="node-2", move_reason="CORDON") == "node-1"
     world.put(replace(world.services["default/web"], is_pinned_by_user=True))
     cordon(world, "node-1")
     assert world.node_of("web") == "node-1"
@@ -96,14 +88,16 @@ def test_a_vip_that_fails_over_to_a_cordoned_node_moves_on(world) -> None:
     world.report_owner("web", "node-1", "node-2")  # for a moment, both have a status
     report(world, "node-2")
     world.wait(CORDON_DELAY)  # the annotation follows the VIP to node-2
-    assert report(world, "node-2", safe_to="node-3") == "node-3"
+    assert report(world, "node-2", safe_to="node-3", move_reason="CORDON") == "node-3"
 
 
-@pytest.mark.parametrize(("local", "expected"), [(True, "node-2"), (False, "node-1")])
-def test_only_a_local_vip_leaves_a_terminating_pod(local: bool, expected: str) -> None:
-    world = world_with_web_on_node_1(VIP, local=local)
+@pytest.mark.parametrize(
+    ("reason", "expected"), [("TERMINATING_POD", "node-2"), ("", "node-1"), ("of a later release", "node-1")]
+)
+def test_a_vip_leaves_a_terminating_pod_only_for_a_known_reason(reason: str, expected: str) -> None:
+    world = world_with_web_on_node_1(VIP, local=True)
     world.set_pods("web", node_1="terminating", node_2="ready", node_3="ready")
-    assert report(world, "node-1", safe_to="node-2") == expected
+    assert report(world, "node-1", safe_to="node-2", move_reason=reason) == expected
 
 
 def fail_on_node_2(world: World) -> float:
@@ -130,8 +124,10 @@ def test_a_vip_does_not_bounce_between_two_nodes_that_both_seem_to_fail(world) -
     fail_on_node_2(world)
     assert report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-2") == "node-1"
     cordon(world, "node-1")
-    assert report(world, "node-1", safe_to="node-2") == "node-1"
-    assert report(world, "node-1", safe_to="node-3") == "node-3"  # only node-2 is avoided
+    assert report(world, "node-1", safe_to="node-2", move_reason="CORDON") == "node-1"
+    assert (
+        report(world, "node-1", safe_to="node-3", move_reason="CORDON") == "node-3"
+    )  # only node-2 is avoided
 
 
 def test_a_vip_returns_even_to_a_cordoned_node_but_not_against_a_user_s_choice(world) -> None:
@@ -161,10 +157,10 @@ def test_the_speaker_may_choose_a_less_preferred_node_for_an_urgent_move() -> No
     preferred = [{"weight": 1, "preference": {"matchLabels": {"kubernetes.io/hostname": "node-1"}}}]
     world.configure(preferredNodeSelectors=preferred)
     world.set_pods("web", node_1="terminating", node_2="ready")
-    assert report(world, "node-1", safe_to="node-2") == "node-2"
+    assert report(world, "node-1", safe_to="node-2", move_reason="TERMINATING_POD") == "node-2"
 
 
-def test_a_change_of_nodes_reviews_only_the_vips_of_a_newly_cordoned_node(world) -> None:
+def test_a_change_of_nodes_reviews_no_vip(world) -> None:
     def count_reviews(*nodes) -> int:
         """Return for how many VIPs the controller checks whether they must move; it yields after each."""
         world.set_nodes(*nodes)
@@ -172,7 +168,7 @@ def test_a_change_of_nodes_reviews_only_the_vips_of_a_newly_cordoned_node(world)
 
     assert count_reviews(node("node-1", zone="x"), cordoned("node-2")) == 0
     assert not world.placement.has_vips_on_cordoned_nodes
-    assert [count_reviews(cordoned("node-1"), node(other)) for other in NODES[1:3]] == [1, 0]
+    assert [count_reviews(cordoned("node-1"), node(other)) for other in NODES[1:3]] == [0, 0]
     assert world.placement.has_vips_on_cordoned_nodes
     world.delete("web")
     assert not world.placement.has_vips_on_cordoned_nodes

@@ -20,6 +20,7 @@ from crier.kube.model.annotations import (
     NODE_ANNOTATION,
 )
 from crier.kube.model.node import Node
+from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceL2Status
@@ -49,15 +50,10 @@ class World:
 
     def set_nodes(self, *nodes: Node, minority: str = "") -> None:
         states = [
-            ConfigurationState(
-                namespace="metallb-system",
-                name=found.name,
-                node=found.name,
-                in_minority=found.name == minority,
-            )
-            for found in nodes
+            ConfigurationState(namespace="metallb-system", name=each.name, node=each.name) for each in nodes
         ]
-        self.placement.set_nodes({found.name: found for found in nodes}, states, (), self.now)
+        leases = [NodeFacts(node=each.name, in_minority=each.name == minority) for each in nodes]
+        self.placement.set_nodes({each.name: each for each in nodes}, states, leases, self.now)
 
     def allocate(self, name: str, *ips: str, annotated: str = "", local: bool = False) -> str:
         """Create a Service, write its addresses, and return its node."""

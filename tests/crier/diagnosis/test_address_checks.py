@@ -18,7 +18,7 @@ import pytest
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
-from crier.kube.model.states import ConfigurationState
+from crier.kube.model.node_facts import NodeFacts
 from tests.crier.diagnosis.builders import WEB, with_host
 from tests.crier.diagnosis.findings import only_problem, worst_states
 from tests.crier_cli.builders import change_vips, cluster, doctor_checks
@@ -32,9 +32,9 @@ def with_report(state: ClusterState, **fields: Any) -> ClusterState:
     return change_vips(state, lambda node, _: fields if node == "iris1" else {})
 
 
-def addresses_of_iris2(text: str) -> ConfigurationState:
-    """Return the object in which the speaker of iris2 lists its node's addresses, as ADDRESS=INTERFACE."""
-    return ConfigurationState(namespace="x", name="speaker-iris2", node="iris2", node_addresses=text)
+def addresses_of_iris2(text: str) -> NodeFacts:
+    """Return the Lease in which the speaker of iris2 lists its node's addresses, as ADDRESS=INTERFACE."""
+    return NodeFacts(node="iris2", node_addresses=text)
 
 
 def routes(*more: KernelRoute) -> tuple[KernelRoute, ...]:
@@ -47,18 +47,18 @@ LAN = KernelRoute("10.20.30.0/24", "eth0")
 
 def test_an_address_that_a_node_has_on_an_interface() -> None:
     state = addresses_of_iris2(f"{WEB}=eth1,10.20.30.7=eth0")  # a VIP, and a free address of the pool
-    checks = doctor_checks(cluster(states=(state,)))
+    checks = doctor_checks(cluster(leases=(state,)))
     service, pool = (check for check in checks if check.name == "duplicates")
     assert str(service.text) == f"{WEB} (default/web): it is also an address of node iris2 (interface eth1)"
     assert service.advice.endswith(f"ip address del {WEB} dev eth1")
     assert str(pool.text) == "10.20.30.7 of pool default is also an address of node iris2 (interface eth0)"
-    (vip,) = vip_lines(cluster(states=(state,)))
+    (vip,) = vip_lines(cluster(leases=(state,)))
     assert (vip.health, vip.note) == ("conflict", "it is also an address of node iris2 (interface eth1)")
 
 
 def test_no_command_removes_the_address_at_which_the_cluster_reaches_a_node() -> None:
     state = addresses_of_iris2(f"{WEB}=eth0")
-    healthy = cluster(states=(state,))
+    healthy = cluster(leases=(state,))
     nodes = {**healthy.nodes, "iris2": replace(healthy.nodes["iris2"], internal_ips=(WEB,))}
     assert (
         "edit ipaddresspools"
@@ -69,7 +69,7 @@ def test_no_command_removes_the_address_at_which_the_cluster_reaches_a_node() ->
 def test_the_name_of_an_interface_is_quoted_in_the_command() -> None:
     state = addresses_of_iris2(f"{WEB}=x;id")
     assert (
-        only_problem(doctor_checks(cluster(states=(state,))), "duplicates").command
+        only_problem(doctor_checks(cluster(leases=(state,))), "duplicates").command
         == f"ip address del {WEB} dev 'x;id'"
     )
 

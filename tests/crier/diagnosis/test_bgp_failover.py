@@ -70,7 +70,7 @@ def routed(annotation: str = "false", hold_time: str | None = None, **second: An
         (routed(bfd="Up", bfd_time=0.15), "ok", "for 0.15 s (BFD)"),
         (routed("true", med=5), "ok", "for less than a second (failover by gossip)"),
         # Switched on, but the other sessions report no MED.
-        (routed("true"), "hint", "a speaker is too old"),
+        (routed("true"), "hint", "the speaker gives no reason"),
         (routed("true", med=5, failover_problem="the reason"), "hint", "is not in effect: the reason"),
     ],
 )

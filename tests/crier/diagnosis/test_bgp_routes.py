@@ -41,10 +41,10 @@ def test_a_peer_of_one_family_lacks_the_other_route(address, sent):
     [
         (ESTABLISHED, [VIP4, VIP6]),
         (SpeakerBgpSession("tor", **ONE_OF_TWO, withheld=(4,)), [VIP6]),
-        (SpeakerBgpSession("tor", **ONE_OF_TWO, last_error="IPv6 unicast routes are not sent"), [VIP4]),
+        (SpeakerBgpSession("tor", **ONE_OF_TWO, withheld=(6,)), [VIP4]),
         (SpeakerBgpSession("tor", state="Established", wanted=2, sent=0), []),
     ],
-    ids=["both", "not negotiated", "an older speaker", "filtered by FRR"],
+    ids=["both", "IPv4 not negotiated", "IPv6 not negotiated", "filtered by FRR"],
 )
 def test_a_dual_stack_peer_has_what_its_session_carries(session, sent):
     summary = overview(routed(peer("192.0.2.1", dualStackAddressFamily=True), session=session))

@@ -57,19 +57,14 @@ def test_a_healthy_cluster_passes_every_check() -> None:
 
 
 def test_bgp_sessions_are_checked() -> None:
-    why = "it has no neighbor. Remedy: configure one"
-    parts = Explanation("it has no neighbor", "configure one")  # the same as fields, which replace the text
+    parts = Explanation("it has no neighbor", "configure one")
     sessions = (
         (SpeakerBgpSession("tor", state="Established"), {"bgp": "ok"}),
-        (SpeakerBgpSession("tor", state="Active", last_error=why), {"bgp": "fail"}),
+        (SpeakerBgpSession("tor", state="Active", error=parts), {"bgp": "fail"}),
         # The session does not carry the routes of IP version 6.
         (SpeakerBgpSession("tor", state="Established", wanted=1, withheld=(6,)), {"bgp": "fail"}),
         # The session keeps its old settings after a change of the BGPPeer, for this reason.
         (SpeakerBgpSession("tor", state="Established", held="it failed on iris1"), {"bgp": "warn"}),
-        (
-            SpeakerBgpSession("tor", state="Established", bfd="Down", bfd_error=why),
-            {"bgp": "ok", "bfd": "warn"},
-        ),
         (
             SpeakerBgpSession("tor", state="Established", bfd="Down", bfd_error="not read", bfd_parts=parts),
             {"bgp": "ok", "bfd": "warn"},
@@ -79,7 +74,7 @@ def test_bgp_sessions_are_checked() -> None:
         checks = doctor_checks(change_documents(cluster(), bgp=(session,)))
         found = [check for check in checks if check.name in ("bgp", "bfd")]
         assert worst_states(found) == expected
-        if session.last_error or session.bfd_error:
+        if session.error or session.bfd_error:
             assert {check.advice for check in found if check.state != "ok"} == {"configure one"}
 
 
@@ -99,9 +94,13 @@ NODE_FAULTS: Mapping[str, tuple[dict[str, Any], str, str]] = {
     "tcp blocked": ({"gossip": closed_ports("iris1", "tcp")}, "gossip-tcp", "fail"),
     "ipvs, loose": (IPVS, "kube-proxy", "fail"),
     "ipvs, strict": (IPVS | {"sysctls": {"all": {"arp_ignore": 1, "arp_announce": 2}}}, "kube-proxy", "ok"),
-    "rp_filter": ({"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}}, "rp_filter", "warn"),
+    "rp_filter": (
+        {"rp_filter_drops": 1, "interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}},
+        "rp_filter",
+        "warn",
+    ),
     "rp_filter, loose": (  # strict mode (1) matters on a node with several networks; loose mode does not
-        {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 2}}},
+        {"rp_filter_drops": 1, "interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 2}}},
         "rp_filter",
         "ok",
     ),

@@ -2,7 +2,7 @@
 
 `cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
 `doctor_checks` returns the results of `crier doctor`.  A speaker reports each refused object as a `Mistake`;
-an older one only has a message in its ConfigurationState.  `change_documents` changes the speakers' reports,
+MetalLB's only has a message in its ConfigurationState.  `change_documents` changes the speakers' reports,
 and `overview` is what `crier status` shows.
 """
 
@@ -12,13 +12,11 @@ from dataclasses import replace
 
 import pytest
 
-from crier.diagnosis.legacy_messages import read_remedy
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import ControllerDocument, Mistake
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.states import ConfigurationState
-from crier.ops.remedies import Remedy
 from tests.crier_cli.builders import change_documents, cluster, doctor_checks, pod
 from tests.speaker.controlplane.builders import ad_object, pool_object
 
@@ -42,9 +40,11 @@ def state() -> ClusterState:
     )
 
 
-def corrections(state: ClusterState, message: str, *mistakes: Mistake, is_older: bool = False) -> list[str]:
+def corrections(state: ClusterState, message: str, *mistakes: Mistake, is_metallb: bool = False) -> list[str]:
     """Return the commands for the mistakes, if the ConfigurationState of iris1 has this message."""
-    state = change_documents(state, mistakes=None if is_older else mistakes)
+    state = change_documents(state, mistakes=mistakes)
+    if is_metallb:  # MetalLB's speakers serve no documents
+        state = replace(state, speakers=tuple(replace(each, document=None) for each in state.speakers))
     written = ConfigurationState(namespace="m", name="speaker-iris1", node="iris1", error_summary=message)
     checks = doctor_checks(replace(state, states=(written,)))
     found = (each for each in checks if (each.name, each.state) == ("configuration", "fail"))
@@ -58,12 +58,12 @@ def test_each_object_with_a_mistake_is_opened(state: ClusterState) -> None:
     assert found == ["ipaddresspool lan", "bfdprofile lan"]
 
 
-def test_only_the_message_of_an_older_speaker_is_read(state: ClusterState) -> None:
-    assert not corrections(state, MISSING_SECRET)  # a current speaker, which reports no `Mistake`
+def test_only_the_message_of_metallb_s_speaker_is_read(state: ClusterState) -> None:
+    assert not corrections(state, MISSING_SECRET)  # Crier's speaker, which reports no `Mistake`
     for message in (MISSING_SECRET, "configuration error: lan: spec.holdTime: invalid hold time"):
-        assert corrections(state, message, is_older=True) == ["bgppeer lan"]
+        assert corrections(state, message, is_metallb=True) == ["bgppeer lan"]
     # No object has this name, so it gets into no command.
-    assert corrections(state, "$(reboot): spec.addresses: no", is_older=True) == [""]
+    assert corrections(state, "$(reboot): spec.addresses: no", is_metallb=True) == [""]
 
 
 def test_why_services_wait_for_an_address() -> None:
@@ -84,20 +84,3 @@ def test_why_services_wait_for_an_address() -> None:
         checks = doctor_checks(cluster({"db": ()}, controllers=controllers))
         assert {each.command for each in checks if each.state == "fail"} == {problem.command}
         assert command in problem.command
-
-
-@pytest.mark.parametrize(
-    ("remedy", "words", "command"),
-    [
-        ("restart it: kubectl delete pod a", "restart it", "kubectl delete pod a"),
-        ("on node-1: ip address del fd00::1 dev eth0", "on node-1", "ip address del fd00::1 dev eth0"),
-        ("crier undrain node-1", "", "crier undrain node-1"),
-        ("create it: echo '{a: 1}' | kubectl apply -f -", "create it", "echo '{a: 1}' | kubectl apply -f -"),
-        ("check the switch", "check the switch", ""),
-        ("find the program: it writes", "find the program: it writes", ""),
-        ("", "", ""),
-    ],
-)  # fmt: skip
-def test_the_command_is_the_end_of_an_older_remedy(remedy: str, words: str, command: str) -> None:
-    """An older speaker sends a remedy as one text, which `read_remedy` splits into words and command."""
-    assert read_remedy(remedy) == Remedy(words, command)

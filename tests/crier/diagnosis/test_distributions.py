@@ -69,13 +69,10 @@ def test_a_label_that_the_distribution_restores_is_ignored_instead_of_removed():
     assert [each["value"] for each in json.loads(patch)] == ["--ignore-exclude-lb"]
 
 
-@pytest.mark.parametrize(
-    "changed_fields",
-    [{"remedy": "other words", "command": ""}, {"labeled_node": ""}],
-    ids=["a speaker with another text", "an older speaker, with only the text"],
-)
-def test_the_labeled_node_is_known_from_the_report(changed_fields):
-    remedy = advise_on_excluded_nodes(cluster_of("Talos", restores_exclude_label=True), **changed_fields)
+def test_the_labeled_node_is_known_from_the_report():
+    remedy = advise_on_excluded_nodes(
+        cluster_of("Talos", restores_exclude_label=True), remedy="other words", command=""
+    )
     assert remedy.words.startswith("Talos restores the label")
 
 

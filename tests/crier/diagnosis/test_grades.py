@@ -197,8 +197,8 @@ def test_only_a_kube_proxy_that_exists_is_to_be_restarted() -> None:
 
 
 # The kernel's count of packets that rp_filter has dropped; None if it is unknown.
-@pytest.mark.parametrize(("drops", "grades"), [(0, []), (7, ["seen"]), (None, ["possible"])])
-def test_a_strict_filter_counts_if_it_drops_packets(drops: int | None, grades: list[str]) -> None:
+@pytest.mark.parametrize(("drops", "grades"), [(0, []), (7, ["seen"])])
+def test_a_strict_filter_counts_if_it_drops_packets(drops: int, grades: list[str]) -> None:
     strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}}  # eth0 and eth1
     state = with_host(cluster(), "iris1", rp_filter_drops=drops, **strict)
     assert [each.grade for each in problems(state)] == grades
@@ -233,9 +233,8 @@ def test_only_a_notification_of_the_router_makes_a_bgp_fault_certain() -> None:
         (connect_failed(config, "192.0.2.9", None), "possible"),
         (notification_received(Notification(2, 2), asn=64500, local="192.0.2.1"), "seen"),  # Bad Peer AS
     ):
-        older = SpeakerBgpSession("tor", last_error=str(error))  # an older speaker reports only the text
-        for session in (SpeakerBgpSession("tor", error=error), older):
-            assert [each.grade for each in problems(change_documents(cluster(), bgp=(session,)))] == [grade]
+        session = SpeakerBgpSession("tor", error=error)
+        assert [each.grade for each in problems(change_documents(cluster(), bgp=(session,)))] == [grade]
 
 
 @pytest.mark.parametrize(

@@ -99,10 +99,6 @@ def test_speakers_ask_less_often_if_there_are_many_vips() -> None:
     assert judge(old, vip_count=1000).health == "ok"  # 3 rounds of 5 requests a second take 600 s
 
 
-def test_an_older_speaker_does_not_say_when_it_asked() -> None:
-    assert judge({node: {"answered_at": None} for node in NODES}).health == "ok"  # then it counts as recent
-
-
 def test_nobody_else_can_ask_for_the_vip_of_a_single_node() -> None:
     alone = judge_only(reports={"n1": report("n1", candidates=("n1",))}, reporting_nodes={"n1"})
     assert (alone.health, alone.evidence) == ("ok", "n1 answers; no other node can probe it on the LAN")

@@ -19,6 +19,7 @@ import msgspec
 import pytest
 
 from bgp_lite.diagnosis import notification_received
+from bgp_lite.errors import Explanation
 from bgp_lite.wire.messages import Notification
 from crier.diagnosis.lines import VersionLine
 from crier.diagnosis.overview import Overview, overview
@@ -200,15 +201,13 @@ def test_a_vip_whose_route_no_router_has_is_an_error() -> None:
 
 
 def test_a_fault_of_all_sessions_is_one_problem_with_the_addresses_of_all_nodes() -> None:
-    """The errors differ only in each node's own address.  The text after "Remedy: " becomes the `remedy`."""
-    refused = "it has no neighbor {0}. Remedy: configure the neighbor {0} on the router"
-    sessions, nodes = {}, {}
-    state = cluster()
+    """The errors differ only in each node's own address."""
+    refused = Explanation("it has no neighbor {local}", "configure the neighbor {local} on the router")
+    sessions = {}
     for number, name in enumerate(NODES, 1):
         own = f"192.0.2.{number}"
-        nodes[name] = replace(state.nodes[name], internal_ips=(own,))
-        sessions[name] = SpeakerBgpSession("tor", state="Active", wanted=2, last_error=refused.format(own))
-    summary = overview(replace(with_sessions(state, **sessions), nodes=nodes))
+        sessions[name] = SpeakerBgpSession("tor", state="Active", wanted=2, error=replace(refused, local=own))
+    summary = overview(with_sessions(cluster(), **sessions))
     session = next(problem for problem in summary.problems if problem.check == "bgp")
     assert session == summary.problems[0]
     assert (session.severity, session.about) == ("error", "iris1, iris2, iris3")
@@ -240,7 +239,7 @@ def test_the_session_with_the_services_own_peer_is_blamed() -> None:
 
 
 def test_a_session_whose_error_has_a_remedy_comes_first_and_is_blamed_for_the_vip() -> None:
-    known = msgspec.structs.replace(PREFIX_LIMIT, last_error="it has no neighbor. Remedy: configure one")
+    known = msgspec.structs.replace(PREFIX_LIMIT, error=Explanation("it has no neighbor", "configure one"))
     for sessions in ((known, PREFIX_LIMIT, PREFIX_LIMIT), (PREFIX_LIMIT, PREFIX_LIMIT, known)):
         first, _ = overview(with_sessions(cluster(), **dict(zip(NODES, sessions, strict=True)))).problems
         assert (first.remedy, first.addresses) == ("configure one", (VIP,))

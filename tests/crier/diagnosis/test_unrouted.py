@@ -78,8 +78,8 @@ def test_an_address_family_that_no_peer_exchanges() -> None:
     assert explanation.command.endswith("edit bgppeers")
 
 
-def test_older_speakers_name_no_cause_so_there_is_no_fix() -> None:
-    (problem,) = overview(unannounced(None)).problems
+def test_if_no_speaker_names_a_cause_there_is_no_fix() -> None:
+    (problem,) = overview(unannounced(())).problems
     assert "no speaker names the cause" in problem.text
     assert "create" not in problem.remedy
 

@@ -58,7 +58,7 @@ class Speakers:
         self.silent: set[str] = set()
         self.paths: list[str] = []
         self.size = 0
-        self.are_old = False
+        self.send_all = False
         # Seconds since a speaker last got an ARP reply for a VIP.
         self.age: Callable[[str, str], float] = lambda *_: 1.0
 
@@ -94,8 +94,7 @@ class Speakers:
         if asked.node in self.silent:
             raise Unreachable("no answer")
         self.paths.append(path)
-        # The query after "#" travels in a header, which older speakers ignore.
-        query = {} if self.are_old else dict(parse_qsl(path.partition("#")[2]))
+        query = {"view": "all"} if self.send_all else dict(parse_qsl(path.partition("?")[2]))
         snapshot = self._snapshot(asked.node)
         if form is WhyDocument:
             data = b"".join(snapshot.why(WhyDocument(asked.node), Routes(), query))
@@ -141,11 +140,13 @@ def summarize(state: ClusterState) -> object:
     ids=["well", "dead", "pair", "isolated", "minority", "no witness"],
 )
 @pytest.mark.variants
-async def test_short_documents_show_the_same_as_those_of_older_speakers(cut: Any, silent: list[str]) -> None:
+async def test_short_documents_show_the_same_as_the_view_all_of_each_speaker(
+    cut: Any, silent: list[str]
+) -> None:
     speakers = Speakers(24, cut=cut)
     speakers.silent = {*silent}
     short = await speakers.read()
-    speakers.are_old = True
+    speakers.send_all = True
     assert summarize(short) == summarize(await speakers.read())
     assert overview(short).vips[0].health == "ok"  # s0 is on n23, which most speakers reach in each case
 

@@ -23,7 +23,7 @@ from speaker.controlplane.pages.build import Snapshot
 from speaker.dataplane.gossip_pings import ping_member
 from speaker.ipc import messages
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import Hello, Members, MemberStatus, VipStatus, VipStatuses
+from speaker.ipc.messages import Hello, Members, MemberStatus
 from tests.crier.diagnosis.builders import with_host
 from tests.crier_cli.builders import NODES, cluster
 from tests.speaker.controlplane.lab import settings
@@ -65,21 +65,6 @@ def test_the_whole_documents_list_the_nodes_for_each_vip() -> None:
     )
     assert list(why.services["default/web"].candidates) == found.vips[0].candidates
     assert (one.services, one.vips) == (why.services, found.vips)
-
-
-def test_yields_marks_a_working_node_that_owns_none_of_the_vips_assigned_to_it() -> None:
-    """Older versions of `crier` find the owners with this field."""
-    state = cluster(placed={"web": "iris2"})  # the controller's assignment
-    dataplane = DataPlaneState(HELLO)
-    dataplane.store_report(
-        Members(tuple(MemberStatus(name, "", 0, "alive", reachable=True) for name in NODES), joined=True)
-    )
-    for owner, yielding in (("iris3", ["iris2"]), ("iris2", [])):
-        # Only the owner matters; the other fields are empty.
-        dataplane.store_report(VipStatuses(1, (VipStatus(VIP, owner, False, (), False, 0, 0, 0),)))
-        pieces = Snapshot(dataplane, elect(state).plan).status(SpeakerDocument("iris1"))
-        status = speaker_documents.decode(b"".join(pieces), SpeakerDocument)
-        assert [member.name for member in status.members if member.yields] == yielding
 
 
 async def test_the_command_reads_the_host_document_that_speakers_write(

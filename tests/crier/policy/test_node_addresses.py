@@ -1,29 +1,20 @@
 """Tests the search for the node that has an address.
 
 The two sources are the Node's status, and the annotation in which its speaker lists ADDRESS=INTERFACE in its
-ConfigurationState.  A state without a node is the controller's, and is ignored.
+ConfigurationState.  A lease without a node is the controller's, and is ignored.
 """
 
 from __future__ import annotations
 
 from ipaddress import ip_address
 
-import msgspec
-
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
-from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION, NODE_NAME_LABEL, ConfigurationState
 from crier.policy.node_addresses import NodeAddress, find_confirmed_addresses, find_node_addresses
 
 
-def state(node: str, annotation: str) -> ConfigurationState:
-    metadata = {
-        "name": f"speaker-{node}",
-        "namespace": "metallb-system",
-        "labels": {NODE_NAME_LABEL: node},
-        "annotations": {NODE_ADDRESSES_ANNOTATION: annotation},
-    }
-    return ConfigurationState.decode(msgspec.json.encode({"metadata": metadata}))
+def lease(node: str, annotation: str) -> NodeFacts:
+    return NodeFacts(node=node, node_addresses=annotation)
 
 
 def test_both_sources_count_and_the_annotation_names_the_interface() -> None:
@@ -31,8 +22,8 @@ def test_both_sources_count_and_the_annotation_names_the_interface() -> None:
         Node(name="a", internal_ips=("192.0.2.7", "no address"), external_ips=("198.51.100.1",)),
         Node(name="b", internal_ips=("192.0.2.8",)),
     ]
-    states = [state("a", "192.0.2.7=eth0,192.0.2.100=eth0"), state("", "192.0.2.200=eth0")]
-    assert find_node_addresses(nodes, states) == {
+    leases = [lease("a", "192.0.2.7=eth0,192.0.2.100=eth0"), lease("", "192.0.2.200=eth0")]
+    assert find_node_addresses(nodes, leases) == {
         ip_address("192.0.2.7"): NodeAddress("a", "eth0"),
         ip_address("192.0.2.100"): NodeAddress("a", "eth0"),
         ip_address("198.51.100.1"): NodeAddress("a"),

@@ -143,7 +143,7 @@ FINDINGS = {
     "renamed manifests": (running(name="lb"), {"both would run": "error"}),
     "a renamed chart": (running(name="lb", labels=CHART), {}),
     "two DaemonSets": ({"further_workloads": (workload(name="speaker-dmz"),)}, {"a second speaker": "error"}),
-    "an AddressPool": ({"related": {"legacy_pools": ("old",)}}, {"does not read this kind": "error"}),
+    "an AddressPool": ({"related": {"address_pools": ("old",)}}, {"does not read this kind": "error"}),
     "an old ConfigMap": ({"surroundings": Surroundings(has_old_configuration=True)}, {"0.12": "warning"}),
     "a refused object": (BGP | {"bgp_advertisements": (ad(aggregationLength=99),)}, {"99": "error"}),
     "a CPU limit": ({"related": {"resource_policies": {"LimitRange a": True}}}, {"or throttle": "error"}),

@@ -51,7 +51,7 @@ def stub_speakers(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speak
     """Return a command and its speakers, which give these answers one after the other and repeat the last."""
 
     async def fetch(pod: str, path: str, form: type, timeout: float) -> RoutesDocument:
-        assert (path.partition("#")[0], form) == ("/routes", RoutesDocument)  # a query follows the "#"
+        assert (path.partition("?")[0], form) == ("/routes", RoutesDocument)
         await trio.lowlevel.checkpoint()
         reply = answers[pod].pop(0) if len(answers[pod]) > 1 else answers[pod][0]
         if isinstance(reply, str):
@@ -178,7 +178,7 @@ def stub_node_a(
     async def fetch(pod: str, path: str, form: type, timeout: float) -> object:
         nonlocal asked
         await trio.lowlevel.checkpoint()
-        path = path.partition("#")[0]
+        path = path.partition("?")[0]
         asked += path == "/why"
         turn = turns[min(asked, len(turns) - 1)]
         if isinstance(turn, str):

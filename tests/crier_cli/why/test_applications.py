@@ -72,18 +72,16 @@ async def test_only_the_flag_completes_a_connection_and_only_one_to_a_main_port(
 
 
 @pytest.mark.parametrize("has_flag", [True, False])
-async def test_an_older_speaker_tests_the_pods_only_with_the_flag(monkeypatch, has_flag):
-    state = change_documents(serving(21), tests_half_open=lambda node: node != "iris1")
+async def test_speakers_send_datagrams_only_with_the_flag(monkeypatch, has_flag):
+    state = serving(21)
     monkeypatch.setattr(speaker_probes, "fetch_from_speakers", fetch := AsyncMock(return_value=({}, {})))
     web = state.services[KEY]
     await speaker_probes.check_service(
         None, state, web, speaker_probes.find_vips(state, web), reaches_application=has_flag
     )
     _, asked, path, _ = fetch.await_args.args
-    assert ("iris1" in [each.node for each in asked]) == ("datagrams" in path) == has_flag
-    assert str(why(state, iris1=[REPLIED]).conclusion).endswith(
-        "each pod, because the speaker on iris1 is older."
-    )
+    assert "iris1" in [each.node for each in asked]
+    assert ("datagrams" in path) == has_flag
 
 
 async def test_further_speakers_report_their_clients_and_send_no_syn(monkeypatch):

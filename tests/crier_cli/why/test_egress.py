@@ -257,13 +257,12 @@ def test_the_words_of_a_speaker_stay_text() -> None:
 @pytest.mark.parametrize(
     ("address", "words"),
     [
-        (EgressAddress(VIP, ports=4096, used_ports=7), "too old to report replies"),
         (EgressAddress(VIP, ports=4096, used_ports=7, connections=7), "no recent reply"),
         (EgressAddress(VIP, unreplied=("203.0.113.9",), connections=0), "no reply from 203.0.113.9"),
     ],
 )
 def test_without_evidence_a_node_is_not_tested(address: EgressAddress, words: str) -> None:
-    """Only a recent reply proves that egress works.  An older speaker reports no `connections`."""
+    """Only a recent reply proves that egress works."""
     state = with_egress(
         lambda node: sending(node, addresses=(address,)) if node == "iris3" else sending(node)
     )
@@ -299,8 +298,6 @@ def test_a_service_between_two_jobs_is_healthy() -> None:
 
 def test_a_drain_counts_outgoing_connections() -> None:
     assert count_outgoing(with_egress(), "iris1") == 33  # from `REPLIED`
-    older = with_egress(lambda node: sending(node, addresses=(EgressAddress(VIP, ports=4096, used_ports=7),)))
-    assert count_outgoing(older, "iris1") == 7  # without `connections`, the used ports count
 
 
 @pytest.mark.parametrize(

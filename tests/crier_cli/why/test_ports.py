@@ -183,7 +183,7 @@ def test_a_failure_that_the_source_ranges_explain_is_shown_but_no_fault() -> Non
 
 def test_pods_that_refuse_connections_are_named_with_the_port_that_was_tested() -> None:
     # iris1's own tests: the VIP accepts its connection, but a pod refuses it.
-    connections = Connection(WEB, 80), Connection("10.1.0.1", 9, node="iris1", error="refused")
+    connections = Connection(WEB, 80), Connection("10.1.0.1", 9, "iris1", "refused", service_port=80)
     state = with_why(serving([80], [53]), "iris1", connections=connections)
     assert f"{WEB} port 80: the address reaches iris1, but pods on iris1" in why(state, {}).conclusion
 

@@ -33,7 +33,7 @@ from crier.inspect.speaker_documents import (
 )
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.network_policy import NetworkPolicy
-from crier.kube.model.states import ConfigurationState
+from crier.kube.model.node_facts import NodeFacts
 from crier_cli.common.command import CliError
 from crier_cli.common.exit_status import Exit
 from crier_cli.why import speaker_probes
@@ -117,26 +117,23 @@ def test_each_other_node_has_the_reason_why_it_is_not_a_candidate() -> None:
     assert states(explanation)["layer 2"] == "fail"
 
 
-def reporting(**subnets: str) -> tuple[ConfigurationState, ...]:
-    """Return the objects in which the speakers report their nodes' subnets, as SUBNET=INTERFACE."""
-    return tuple(
-        ConfigurationState(namespace="n", name=f"speaker-{name}", node=name, node_subnets=text)
-        for name, text in subnets.items()
-    )
+def reporting(**subnets: str) -> tuple[NodeFacts, ...]:
+    """Return the Leases in which the speakers report their nodes' subnets, as SUBNET=INTERFACE."""
+    return tuple(NodeFacts(node=name, node_subnets=text) for name, text in subnets.items())
 
 
 def test_nodes_without_an_interface_in_the_vips_subnet_are_named() -> None:
-    state = cluster(states=reporting(iris1="", iris2="10.20.30.0/24=eth1", iris3="192.0.2.0/24=eth0"))
+    state = cluster(leases=reporting(iris1="", iris2="10.20.30.0/24=eth1", iris3="192.0.2.0/24=eth0"))
     reasons = {node.node: node.objection for node in explain(state, state.services["default/web"]).nodes}
     outside = "it has no interface in 10.20.30.0/24"
     assert reasons == {"iris1": outside, "iris2": "", "iris3": outside}
 
 
 def test_a_subnet_that_only_another_node_reports_is_a_warning() -> None:
-    states = reporting(iris1="", iris2="10.20.0.0/16=vpn", iris3="")
+    leases = reporting(iris1="", iris2="10.20.0.0/16=vpn", iris3="")
     steps = {}
     for placed in ("iris1", "iris2"):
-        state = cluster(states=states, placed={"web": placed}, answering={"10.20.30.1": (placed,)})
+        state = cluster(leases=leases, placed={"web": placed}, answering={"10.20.30.1": (placed,)})
         state = change_vips(state, lambda *_, owner=placed: {"owner": owner})
         found = explain(state, state.services["default/web"]).steps
         steps[placed] = [str(step.text) for step in found if step.step == "subnet"]

@@ -27,7 +27,7 @@ from typing import Final
 
 import trio
 
-from crier.diagnosis.legacy_messages import read_remedy
+from crier.ops.remedies import Remedy
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
 from lab.faults import configuration, network, nodes, routes
@@ -69,7 +69,7 @@ class Row:
         named = self.named
         cells = [self.fault.description]
         if named is not None:
-            words, command, _ = read_remedy(named.remedy)
+            words, command, _ = Remedy.from_json_fields(named.remedy, named.command)
             remedy = ": ".join(filter(None, (words, f"`{command}`" * bool(command))))
             cells += [named.text, remedy, f"{self.seconds:.0f} s, `{named.tool}`"]
         else:
@@ -107,7 +107,7 @@ class Examiner:
         problem = problem if is_noticed else "clients do not notice it"
         if self._verbose:
             self._say(await trio.to_thread.run_sync(self._tools.show, fault.service, fault.why_flags))
-        self._stage.remedy = named.remedy if named else ""
+        self._stage.remedy = Remedy.from_json_fields(named.remedy, named.command) if named else Remedy("")
         for step in fault.repair:
             try:
                 await self._play([step])

@@ -25,8 +25,7 @@ from crier.kube import resources
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.gossip_port import PublishedPort
 from crier.kube.model.node import EXCLUDE_LABEL
-from crier.kube.model.node_facts import facts_document
-from crier.kube.model.states import MINORITY_ANNOTATION
+from crier.kube.model.node_facts import MINORITY_ANNOTATION, facts_document
 from crier.net.kube_proxy import Reply
 from lab.api.faults import FaultRule
 from speaker.controlplane import health as probes
@@ -486,11 +485,9 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
             "hung": False,
             "flapping": False,
             "living": False,
-            "yields": False,
             "metallb_election": False,
             "balances": False,
             "keeps": False,
-            "needs_annotations": False,
             "lacks_kube_proxy": False,
             "unheard": [],
             "kube_proxy_failed": False,

@@ -12,7 +12,6 @@ for a node whose speaker is down.  `embedded_api_only` leaves out the run with a
 
 from __future__ import annotations
 
-import math
 from functools import partial
 from typing import Any
 
@@ -25,14 +24,11 @@ from lab.api.faults import FaultRule
 from speaker.ipc.messages import (
     InterfaceAddress,
     InterfaceSubnet,
-    Members,
-    MemberStatus,
     NodeAddresses,
     VipStatuses,
 )
 from tests.speaker.controlplane.dataplane_states import vip_status
 from tests.speaker.controlplane.lab import (
-    NODES,
     SPACE,
     Cluster,
     announcing,
@@ -227,7 +223,7 @@ async def test_a_vip_belongs_to_the_nodes_in_its_subnet(cluster: Cluster) -> Non
                 await until(
                     lambda: [vip.candidates for vip in speaker.dataplane.desired_state.vips] == [wanted]  # noqa: B023
                 )
-        assert not await state_annotations(cluster, "iris1")  # only older programs need the subnets there
+        assert not await state_annotations(cluster, "iris1")  # the subnets are only in the Lease
         assert not await state_annotations(cluster, "iris2")
 
 
@@ -281,26 +277,6 @@ async def test_a_speaker_corrects_what_others_write_about_its_node(cluster: Clus
         await cluster.api.patch(resources.LEASES, "speaker-iris1", change, namespace=SPACE)
         former = "crier.dev/former-node-addresses"  # ignored: it now lists the forged address as lost
         await until(look, lambda found: {**found, former: ""} == before)
-
-
-async def test_older_programs_find_the_subnets_in_the_configuration_state(cluster: Cluster) -> None:
-    lease = {"spec": {"holderIdentity": "controller-0"}, "metadata": {"annotations": {}}}
-    facts = {"crier.dev/node-subnets": "10.20.0.0/16=eth1"}
-    read = partial(state_annotations, cluster, "iris1")
-    async with running(cluster) as speaker:
-        await until(lambda: speaker.dataplane.desired_states)
-        await speaker.dataplane.send(NodeAddresses((), (InterfaceSubnet("10.20.0.0/16", "eth1"),)))
-        ours, theirs = (MemberStatus(name, "192.0.2.9", 7946, "alive", reachable=True) for name in NODES)
-        old = msgspec.structs.replace(theirs, needs_annotations=True)  # an older speaker
-        await speaker.dataplane.send(Members((ours, old), joined=True))
-        await until(read, lambda found: found == facts)
-        await speaker.dataplane.send(Members((ours, theirs), joined=True))
-        await until(read, lambda found: found == {})
-        # A controller's Lease without annotations shows that the controller is older.
-        await cluster.make(resources.LEASES, "crier-controller", SPACE, **lease)
-        speaker.program.reporter.node_lease._controller_read_at = -math.inf  # read that Lease again at once
-        speaker.program.reporter.node_lease.wake()
-        await until(read, lambda found: found == facts)
 
 
 @embedded_api_only

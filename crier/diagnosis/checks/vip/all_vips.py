@@ -16,11 +16,10 @@ from crier.diagnosis.checks.vip.node_entries import judge_node_entry
 from crier.diagnosis.checks.vip.refused import find_refused_objects
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle, read_obstacles
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.legacy_messages import read_fix
 from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.observer import observe_vips
-from crier.diagnosis.obstacles import Fix
+from crier.diagnosis.obstacles import Fix, read_fix
 from crier.diagnosis.vip_health import VipHealth, unhealthy
 from crier.diagnosis.vips import OTHER_PROTOCOL, VipLine, make_vip_line
 from crier.election.cluster_state import group_by_service

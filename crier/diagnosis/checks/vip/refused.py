@@ -15,7 +15,7 @@ from itertools import chain
 from typing import Final
 
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.legacy_messages import read_mistake
+from crier.diagnosis.metallb_messages import read_mistake
 from crier.diagnosis.obstacles import Fix
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import Mistake
@@ -57,18 +57,15 @@ def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
     _, layer2_errors = read_l2_advertisements(cluster.l2_advertisements)
     mistakes = [Mistake(str(each), POOL, each.name) for each in pool_errors]
     mistakes += [Mistake(str(each), LAYER2, each.name) for each in layer2_errors]
-    # `mistakes` is None if a speaker is too old to report them in its `/status`.
-    reported = {
-        node: each.mistakes for node, each in cluster.speaker_reports.items() if each.mistakes is not None
-    }
+    reported = {node: each.mistakes for node, each in cluster.speaker_reports.items()}
     mistakes += chain.from_iterable(reported.values())
     if any(each.document for each in cluster.controllers):
         # A controller has served its `/status`, so it is Crier's.  Skip its ConfigurationState (node "")
         # below, which has only the mistakes in pools that were found above.
         reported[""] = ()
-    # MetalLB and older speakers report their mistakes only in a ConfigurationState.
-    legacy_states = (state for state in cluster.states if state.problems and state.node not in reported)
-    return mistakes or [read_mistake(state.problems, cluster) for state in legacy_states]
+    # MetalLB reports its mistakes only in a ConfigurationState.
+    other_states = (state for state in cluster.states if state.problems and state.node not in reported)
+    return mistakes or [read_mistake(state.problems, cluster) for state in other_states]
 
 
 def explain_refused(mistake: Mistake, namespace: str) -> Finding:

@@ -1,7 +1,6 @@
 """Tests what the watches of the control plane keep, and how they cope with a role that may only list.
 
-A `Mirror` is a watch's copy of the objects, and `view` a snapshot of all of them.  Older speakers publish
-their node's subnets in their ConfigurationState.
+A `Mirror` is a watch's copy of the objects, and `view` a snapshot of all of them.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ import trio
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import Forbidden
+from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pod import Pod
-from crier.kube.model.states import ConfigurationState
 from crier.kube.transport import Stream, Transport
 from crier.kube.watch import Mirror, watch
 from crier.kube.watch_events import Change
@@ -25,13 +24,11 @@ from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
 
-def test_the_subnets_of_a_node_count_while_its_speaker_is_updated() -> None:
+def test_the_subnets_of_a_node_count_while_it_exists() -> None:
     watches = Watches(settings())
-    state = ConfigurationState(namespace=SPACE, name="speaker-a", node="a", node_subnets="10.20.30.0/24=eth0")
     watches.nodes.apply(Change("a", node("a")))
-    for current in (state, None):  # Kubernetes deletes the object together with the speaker's Pod
-        watches.config_states.apply(Change("speaker-a", current))
-        assert [str(subnet.network) for subnet in watches.view(None).subnets["a"]] == ["10.20.30.0/24"]
+    watches.node_leases.apply(Change("speaker-a", NodeFacts(node="a", node_subnets="10.20.30.0/24=eth0")))
+    assert [str(subnet.network) for subnet in watches.view(None).subnets["a"]] == ["10.20.30.0/24"]
     watches.nodes.apply(Change("a", None))
     assert watches.view(None).subnets == {}
 

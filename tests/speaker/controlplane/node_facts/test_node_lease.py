@@ -15,8 +15,7 @@ import msgspec
 import pytest
 
 from crier.kube.model.node import Node
-from crier.kube.model.node_facts import NodeFacts, combine_node_facts, facts_document
-from crier.kube.model.states import ConfigurationState
+from crier.kube.model.node_facts import NodeFacts, facts_document
 from crier.policy.node_addresses import NodeAddress, find_confirmed_addresses
 from speaker.controlplane.node_facts.writer import FORMER_ADDRESS_LIFETIME, find_confirmed, find_former
 from speaker.ipc.messages import VipStatus
@@ -98,13 +97,3 @@ def test_a_claim_is_confirmed_if_the_node_replies_on_the_lan(vips, is_confirmed)
     # No speaker checks a confirmed address again, so it stays confirmed until the claim is gone.
     assert find_confirmed("b", [CLAIM, NodeFacts(node="b", confirmed=found)], []) == found
     assert find_confirmed("b", [NodeFacts(node="b", confirmed=found)], []) == frozenset()
-
-
-def test_the_annotations_of_an_older_speaker_count_while_it_runs() -> None:
-    """Older speakers publish the facts in their ConfigurationState."""
-    new = NodeFacts(node="a", node_addresses=f"{VIP}=eth0", node_subnets="", former={OTHER: NOW})
-    meta = {"namespace": "metallb-system", "name": "speaker-a", "node": "a"}
-    assert combine_node_facts([new], [ConfigurationState(**meta)]) == (new,)
-    (found,) = combine_node_facts([new], [ConfigurationState(**meta, node_subnets="192.0.2.0/24=eth0")])
-    assert (found.node_addresses, found.node_subnets) == ("", "192.0.2.0/24=eth0")
-    assert (found.former, found.from_annotations) == ({OTHER: NOW}, True)

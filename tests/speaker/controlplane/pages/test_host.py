@@ -179,10 +179,9 @@ def test_a_normal_or_missing_process_is_not_real_time() -> None:
 
 def test_the_drops_of_rp_filter_are_read_from_netstat(tmp_path: Path) -> None:
     statistics = tmp_path / "netstat"
-    assert host.count_rp_filter_drops(statistics) is None
+    assert host.count_rp_filter_drops(statistics) == 0
     statistics.write_text("TcpExt: TW IPReversePathFilter\nTcpExt: 4 17\nIpExt: InOctets\nIpExt: 9\n")
     assert host.count_rp_filter_drops(statistics) == 17
-    assert host.count_rp_filter_drops() is not None
 
 
 async def test_the_data_plane_replies_to_each_request_and_survives_wrong_ones(tmp_path: Path) -> None:

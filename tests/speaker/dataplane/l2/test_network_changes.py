@@ -19,10 +19,10 @@ import pytest
 
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.node import Node
+from crier.kube.model.node_facts import NODE_SUBNETS_ANNOTATION
 from crier.kube.model.node_subnets import parse_annotation
-from crier.kube.model.states import NODE_SUBNETS_ANNOTATION
 from speaker.controlplane.l2.plan import plan
-from speaker.controlplane.status.configuration_state import make_annotations
+from speaker.controlplane.node_facts.collect import make_annotations
 from speaker.dataplane.l2.carrier import CarrierMonitor
 from speaker.dataplane.l2.links import Interfaces, Link, Subnet
 from speaker.dataplane.l2.subnets import Subnets, find_lost, parse_subnets
