@@ -1,1 +1,1 @@
-"""Measurements.  docs/reference/benchmarks.md has the results."""
+"""Measurements.  README.md and docs/reference/benchmarks.md have the results."""

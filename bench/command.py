@@ -1,6 +1,6 @@
 """Measures how long `crier status`, `why` and `doctor` take, in pairs with an earlier version.
 
-    python bench/command.py [--against bbeea833] [--runs 5]
+    python bench/command.py [--against COMMIT] [--runs 5]
 
 Needs root, and an idle machine.  Each version has its own cluster of three nodes with a real kube-apiserver,
 because the speakers' waits count, too.  The command runs on a client of the LAN, with a kubeconfig, and

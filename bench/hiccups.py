@@ -3,7 +3,7 @@
     python bench/hiccups.py [--rows pause-1,queue-50,hang] [--systems crier,metallb]
 
 Needs root, a kube-apiserver and kube-proxy.  Prints a table in Markdown, and each cell's details to the
-standard error.  The section "Hiccups" of docs/reference/benchmarks.md describes the method.
+standard error.  The section "Hiccups" of bench/README.md describes the method.
 """
 
 from __future__ import annotations

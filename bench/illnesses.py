@@ -3,7 +3,7 @@
     python bench/illnesses.py [--rows forward,reboot] [--systems crier,metallb]
 
 Needs root, a kube-apiserver and kube-proxy.  Prints a table in Markdown.  The section "Ill nodes" of
-docs/reference/benchmarks.md describes the method.
+bench/README.md describes the method.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Draws the phases of a VIP from the table in `speaker/dataplane/ownership/machine.py`.
 
-`hack/reference.py` writes the result into docs/internals/ownership.md.
+`hack/reference.py` writes the result into docs/internals/failover.md.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ def main() -> int:
         ("docs/reference/cli-flags.md", flag_reference.MARK, flag_reference.reference()),
         ("docs/reference/metrics.md", metric_reference.MARK, metric_reference.reference()),
         ("docs/reference/permissions.md", permission_reference.MARK, permission_reference.reference()),
-        ("docs/internals/ownership.md", phases.MARK, phases.reference()),
+        ("docs/internals/failover.md", phases.MARK, phases.reference()),
     ):
         old = (CHECKOUT / name).read_text(encoding="utf-8")
         if old.count(mark) != 1:

@@ -1,1 +1,1 @@
-"""A whole cluster on one machine, for the demo, the tests and the benchmarks (docs/internals/lab.md)."""
+"""A whole cluster on one machine, for the demo, the tests and the benchmarks (lab/README.md)."""

@@ -314,12 +314,12 @@ def _dataplane_families(dataplane: DataPlaneState) -> Iterable[Family]:
     )
     yield health(
         "events_lost_total",
-        "Events that the data plane dropped because no control plane read them.",
+        "Events that the data plane dropped because the speaker's second process did not read them.",
         lambda status: status.events_lost,
     )
     yield unlabeled_metric(
         "crier_speaker_controlplane_starts_total",
-        "Control plane processes that the data plane has started.",
+        "Starts of the speaker's second process, which talks to Kubernetes.",
         lambda: dataplane.hello.controlplane_starts,
     )
 

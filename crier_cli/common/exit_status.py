@@ -6,7 +6,7 @@ from enum import IntEnum
 
 
 class Exit(IntEnum):
-    """Exit status of `crier`, as in docs/reference/cli.md."""
+    """Exit status of `crier`, as in docs/operate/cli.md."""
 
     OK = 0
     WRONG = 1

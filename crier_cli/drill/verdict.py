@@ -13,7 +13,7 @@ from crier_cli.measuring.picture import duration
 MAX_FOLLOW_MS: Final = 1000.0
 """A network that obeys gratuitous ARP follows sooner.  A slower one has only refreshed its cache."""
 MAX_FAILOVER_MS: Final = 2000.0
-"""The worst case with the default --failover-time (docs/internals/ownership.md)."""
+"""The worst case with the default --failover-time (docs/internals/failover.md)."""
 GUIDE: Final = "docs/guides/drill.md"
 ASK_DOCTOR: Final = "run `crier doctor` and `crier events`"
 UNLESS_OFFLINE: Final = "; but if this machine was offline meanwhile, repeat the drill"

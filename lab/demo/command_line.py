@@ -81,7 +81,8 @@ def parser() -> argparse.ArgumentParser:
         "--scenario",
         type=_checked(parse_scenarios),
         metavar="NAMES",
-        help=f"all, or some of {', '.join(KNOWN_SCENARIOS)}, separated by commas (a story of half a minute)",
+        help=f"some of {', '.join(KNOWN_SCENARIOS)}, separated by commas; `all` leaves out the last two "
+        "(a story of half a minute)",
     )
     flags.add_argument(
         "--runs",

@@ -1,4 +1,4 @@
-"""Holds the results of `crier demo`, and writes them as `report.json` (see docs/start/demo.md).
+"""Holds the results of `crier demo`, and writes them as `report.json` (see lab/README.md).
 
 A scenario has up to two events: a fault, and its repair.  For each event, the test client measures each VIP
 with UDP probes, HTTP requests, ARP requests and long-lived connections.

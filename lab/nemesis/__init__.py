@@ -14,7 +14,7 @@ another node.  The test is named after Jepsen's nemesis.
   dead_pods.py adds that new flows avoid the pods of a dead node
   choices.py   adds that no VIP moves to a doubtful node while a better one works
   availability.py  adds the deadline of a failover, and the least amount of traffic
-  limits.py    the exceptions that docs/reference/limits.md allows
+  limits.py    the exceptions that README.md lists
   verdict.py   decides whether the run has passed
   report.py    prints a violation
   topology.py  generates LANs, routes and firewalls, for the test of `crier why` in lab/faults

@@ -1,6 +1,6 @@
-"""Recognizes the harm that the chaos test (the nemesis) must tolerate, because it is a documented limit.
+"""Recognizes the harm that the chaos test (the nemesis) must tolerate, because it is a known limit.
 
-`LIMITS` has a test for each entry of docs/reference/limits.md#when-can-a-healthy-connection-suffer.
+`LIMITS` has a test for each entry under "When can a healthy connection suffer?" in README.md.
 `verdict.py` calls `find_limit` for each lost packet, broken connection or moved UDP flow.
 
 A request is a client's packet.  The node that gets it first is the owner.  If the owner does not know the

@@ -7,7 +7,7 @@ serving node is the one with its conntrack entry, and its pod may be on another.
 2. A connection that ends with the node is reset within `RESET_TIME` of the power-off.
 3. No new connection fails.  The other nodes always have ready pods.
 
-`REBOOT_LIMITS` has a test for each entry under "Drain and reboot" in docs/reference/limits.md.
+`REBOOT_LIMITS` has a test for each entry under "Drain and reboot" in README.md.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ loadBalancerClass: ""
 #   ipAddressPools: {lan: {addresses: [192.0.2.200-192.0.2.250]}}
 #   ipAddressPools: {lan: {addresses: [0.0.0.0/32, "::200-::250"]}}   # from the router: docs/guides/dynamic-pools.md
 #   l2Advertisements: {lan: {}}
-# A server without a spare address offers its own, and needs no advertisement (docs/guides/node-address.md):
+# A server without a spare address offers its own, and needs no advertisement (docs/guides/dynamic-pools.md):
 #   ipAddressPools: {server: {addresses: [192.0.2.11/32]}}
 # Addresses from the router, by DHCP and in the LAN's IPv6 prefix, need an L2Advertisement (docs/guides/dynamic-pools.md):
 #   ipAddressPools: {home: {addresses: [0.0.0.0/32, "::200-::250"]}}

@@ -1,4 +1,4 @@
-"""Runs every command in the guide to `crier`, and checks its reference for completeness.
+"""Runs every command in the guide to `crier`, and checks the guide for completeness.
 
 The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
 nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
@@ -22,10 +22,9 @@ from tests.crier_cli.conftest import Stage
 
 DOCS = Path(__file__).parents[2] / "docs"
 GUIDE = (DOCS / "operate/cli.md").read_text(encoding="utf-8")
-REFERENCE = (DOCS / "reference/cli.md").read_text(encoding="utf-8")
 COMMANDS = [
     line
-    for block in re.findall(r"^```sh\n(.*?)^```", GUIDE + REFERENCE, re.DOTALL | re.MULTILINE)
+    for block in re.findall(r"^```sh\n(.*?)^```", GUIDE, re.DOTALL | re.MULTILINE)
     for line in block.splitlines()
     if line
 ]
@@ -73,9 +72,9 @@ def test_a_kubectl_command(stage: Stage, command: str) -> None:
 
 def test_every_subcommand_is_documented() -> None:
     # The first cell of a row names one subcommand, or two with a comma.
-    assert set(re.findall(r"(?:^\||,) `crier ([a-z-]+)", REFERENCE, re.MULTILINE)) == set(verbs())
+    assert set(re.findall(r"(?:^\||,) `crier ([a-z-]+)", GUIDE, re.MULTILINE)) == set(verbs())
 
 
 @pytest.mark.parametrize("status", list(Exit))
 def test_every_exit_status_is_documented(status: Exit) -> None:
-    assert f"| {status.value} |" in REFERENCE
+    assert f"| {status.value} |" in GUIDE

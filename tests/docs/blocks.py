@@ -40,7 +40,7 @@ DOCUMENTS = (
     INSTALLATION,
 )
 """The documents in the order in which they are tested.  The first one installs Crier, and the last one
-uninstalls it.  `tests/crier_cli/test_docs.py` runs the pages about `crier`."""
+uninstalls it.  `tests/crier_cli/test_docs.py` runs the page about `crier`."""
 MODES = ("kube", "cluster", "migration", "here")
 FENCE = re.compile(
     r"(?:^<!-- (?P<mark>[^\n]*) -->\n)?^```(?P<language>\w*)\n(?P<body>.*?)^```$", re.MULTILINE | re.DOTALL

@@ -7,8 +7,11 @@ import re
 
 from tests.docs.blocks import CHECKOUT, FENCE, PAGES
 
-PATH = r"(?<![\w/])docs/[\w/-]+\.(?:md|svg|png)"
+PATH = r"(?<![\w/:])docs/[\w/-]+\.(?:md|svg|png)"
 LINK = re.compile(r"\]\(([\w./-]*)(?:#([^)]*))?\)")
+READMES = [
+    file for folder in CHECKOUT.glob("[a-z]*/") if folder.name != "dist" for file in folder.rglob("README.md")
+]
 
 
 def read_without_code(page):
@@ -37,7 +40,7 @@ def list_sources():
 def test_links_lead_somewhere():
     broken = [
         f"{page.relative_to(CHECKOUT)}: {name}#{anchor}"
-        for page in (*CHECKOUT.glob("*.md"), *CHECKOUT.glob("*/*.md"), *PAGES)
+        for page in (*CHECKOUT.glob("*.md"), *READMES, *PAGES)
         for name, anchor in LINK.findall(read_without_code(page))
         if not exists(page.parent / name if name else page, anchor)
     ]

@@ -108,10 +108,10 @@ def test_the_documented_steps_add_the_permission_and_remove_it(
         shell("kubectl apply -f dist/crier.yaml", kube.kubeconfig)
         before = controller()
         assert not may_patch_pods()
-        shell(find_block("docs/guides/pod-failover.md", "kubectl apply -k"), kube.kubeconfig)
+        shell(find_block("docs/guides/failover-time.md", "kubectl apply -k"), kube.kubeconfig)
         wait_until(may_patch_pods)
         assert "--pod-failover" in controller()["template"]["spec"]["containers"][0]["args"]
-        shell(find_block("docs/guides/pod-failover.md", "kubectl delete"), kube.kubeconfig)
+        shell(find_block("docs/guides/failover-time.md", "kubectl delete"), kube.kubeconfig)
         wait_until(lambda: not may_patch_pods())
         assert controller() == before
 

@@ -55,7 +55,7 @@ def _find_held_down(survey: Survey) -> Iterator[Finding]:
     """Yield the nodes that failover by gossip keeps at a worse MED."""
     text = "it keeps failing, so routers prefer the other nodes (a worse MED)"
     until = "that ends when it has worked for a minute; each relapse doubles this time, up to an hour"
-    remedy = Remedy("check its link, power and load (docs/reference/limits.md#a-node-that-keeps-failing)")
+    remedy = Remedy("check its link, power and load (docs/operate/troubleshooting.md)")
     nodes = sorted({node for node, session in _find_sessions(survey) if session.held_down})
     finding = Finding("warning", text, remedy, grade="seen", evidence=until)
     return merge_findings("Node", ((node, finding) for node in nodes))

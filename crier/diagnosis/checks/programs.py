@@ -53,7 +53,7 @@ def controller(survey: Survey) -> Iterator[Finding]:
     documents = [each.document for each in controllers if each.document]
     pod_failover_errors = {document.pod_failover for document in documents} - {""}
     for text in sorted(pod_failover_errors):
-        remedy = Remedy("docs/guides/pod-failover.md lists its requirements")
+        remedy = Remedy("docs/guides/failover-time.md lists the requirements of pod failover")
         yield Finding("error", text, remedy, grade="seen", about="--pod-failover")
     if not any(document.leading for document in documents):
         fault = _explain_no_leader(survey)

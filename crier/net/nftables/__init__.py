@@ -1,6 +1,6 @@
 """Writes nftables tables over netlink.
 
-docs/internals/dependencies.md says why neither nft(8) nor pyroute2 does it.
+docs/internals/building.md#dependencies says why neither nft(8) nor pyroute2 does it.
 
     attributes.py    encodes netfilter's attributes
     expressions.py   encodes the parts of a rule, named as in nft(8)

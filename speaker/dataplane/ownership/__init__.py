@@ -36,8 +36,8 @@ Had it been on the larger side of the partition, it would have written version 5
 Where to read
 -------------
 
-Start with `decision.py`, which has the rules for one VIP.  `docs/internals/ownership.md` has all special
-cases, and `tests/speaker/scenarios` more stories.  Version 4 comes about like this:
+Start with `decision.py`, which has the rules for one VIP.  `docs/internals/failover.md` has the whole
+design, and `tests/speaker/scenarios` more stories.  Version 4 comes about like this:
 
     peer_protocol.py   `apply_member_changes`: gossip has reported node-1 as unreachable
     all_vips.py        `Ownership.update_members` queues the VIPs of node-1

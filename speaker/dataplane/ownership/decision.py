@@ -65,7 +65,7 @@ on the VIP's LAN.  Their turns can be short, because two stand-ins give the same
 
 
 class Result(Enum):
-    """The result of `decide`.  The values label the diagram in `docs/internals/ownership.md`."""
+    """The result of `decide`.  The values label the diagram in `docs/internals/failover.md`."""
 
     FOLLOW = "follow"
     """A peer responds."""

@@ -14,7 +14,7 @@ and connects to 203.0.113.9:25:
    persistence forwards the frame to node-2, whose conntrack translates it back to 10.244.2.7.
 
 If the VIP moves to node-3, the connection goes on, because every node has the same map.  `ports.py` explains
-how nodes get their blocks without a coordinator, and docs/internals/egress.md has the rest.
+how nodes get their blocks without a coordinator, and docs/internals/persistence.md#egress has the rest.
 
 These modules do I/O:
 

@@ -45,7 +45,9 @@ from tests.tools.waiting import eventually, until
 
 FIRST_SEED = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 FIXED_SEEDS, NEW_SEEDS = range(20), range(FIRST_SEED + 20, FIRST_SEED + 200)
-COMPATIBILITY = (Path(__file__).parents[3] / "docs/reference/metallb-differences.md").read_text()
+COMPATIBILITY = " ".join(
+    (Path(__file__).parents[3] / "docs/reference/metallb-differences.md").read_text().split()
+)
 RENDER_INSTEAD = """kubectl() {
   case "$1 $2" in "apply -k") command kubectl kustomize "$3";; "apply -f") cat "$3";; esac
 }"""

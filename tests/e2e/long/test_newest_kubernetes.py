@@ -1,6 +1,6 @@
 """Runs Crier on the newest Kubernetes: manifests, chart, and the lab with kube-proxy in nftables mode.
 
-`run_demo` runs `crier demo`, asserts that it finds no problem, and returns its report (docs/start/demo.md).
+`run_demo` runs `crier demo`, asserts that it finds no problem, and returns its report (lab/README.md).
 `vips` lists the client's results for a fault and for its end.
 """
 

@@ -15,7 +15,7 @@ from tests.tools.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.netns]
 
-GUIDE, EXAMPLES = "docs/guides/bgp.md", "docs/guides/bgp-examples.md"
+GUIDE = "docs/guides/bgp.md"
 WEB = "198.51.100.1"
 CALICOS_BIRD = """
 router id 172.30.0.11;
@@ -28,18 +28,18 @@ protocol bgp {
 """
 
 
-def read_block(page, words):
-    return find_block(page, words).replace("203.0.113.254", "172.30.0.253").replace("192.0.2.", "172.30.0.")
+def read_block(words):
+    return find_block(GUIDE, words).replace("203.0.113.254", "172.30.0.253").replace("192.0.2.", "172.30.0.")
 
 
 class GuidesFrr(Frr):
     def _base(self):
-        return [*read_block(GUIDE, "router bgp").splitlines(), "exit"]
+        return [*read_block("router bgp").splitlines(), "exit"]
 
 
 class GuidesBird(Bird):
     def _render(self, neighbours):
-        return read_block(GUIDE, "template bgp")
+        return read_block("template bgp")
 
 
 def run_router(stage, kind, number):
@@ -59,8 +59,8 @@ def bird(shared_stage):
     yield from run_router(shared_stage, GuidesBird, 253)
 
 
-def apply(stage, page, words):
-    for resource in yaml.safe_load_all(read_block(page, words)):
+def apply(stage, words):
+    for resource in yaml.safe_load_all(read_block(words)):
         kind, name = resource["kind"], resource["metadata"]["name"]
         stage.delete(kind, name)
         stage.make(kind, name, **resource["spec"])
@@ -69,7 +69,7 @@ def apply(stage, page, words):
 @pytest.fixture(autouse=True)
 def guides_resources(stage, frr, bird):
     stage.delete("IPAddressPool", "pool")
-    apply(stage, GUIDE, "kind: BGPPeer")
+    apply(stage, "kind: BFDProfile")
     stage.service("web", WEB)
     yield
     stage.delete("IPAddressPool", "routed")
@@ -96,7 +96,7 @@ def test_each_node_peers_with_the_router_of_its_rack(stage, frr, bird):
     try:
         stage.label("node-1", rack="1")
         stage.label("node-2", rack="2")
-        apply(stage, EXAMPLES, "rack-2")
+        apply(stage, "rack-2")
         stage.hops(frr, WEB, stage.at("node-1"))
         stage.hops(bird, WEB, stage.at("node-2"))
         stage.change("BGPAdvertisement", "routed", peers=["rack-1"])
@@ -107,12 +107,12 @@ def test_each_node_peers_with_the_router_of_its_rack(stage, frr, bird):
 
 
 def test_the_router_gets_named_and_numeric_communities(stage, frr):
-    apply(stage, EXAMPLES, "kind: Community")
+    apply(stage, "kind: Community")
     wait_for_communities(frr, f"{WEB}/32", "64512:100", "64512:200", "64512:1:2")
 
 
 def test_the_router_may_pass_on_only_the_aggregate(stage, frr):
-    apply(stage, EXAMPLES, "aggregationLength")
+    apply(stage, "aggregationLength")
     wait_for_communities(frr, f"{WEB}/32", "noAdvertise")
     wait_for_communities(frr, "198.51.100.0/24")
 
@@ -127,7 +127,7 @@ def test_a_speaker_peers_beside_the_nodes_own_bird(stage, frr, tmp_path):
     netns.ip(node, f"address add {second_address}/24 dev eth0")
     try:
         frr.do("router bgp 64513", f"neighbor {second_address} peer-group nodes")
-        apply(stage, EXAMPLES, "sourceAddress")
+        apply(stage, "sourceAddress")
         routes = {"10.244.1.0/26": stage.at("node-1"), WEB: {second_address}}
         wait_until(frr.fib, lambda found: found == routes)
     finally:

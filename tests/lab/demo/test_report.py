@@ -102,7 +102,7 @@ def test_the_report_has_the_fields_that_are_documented(tmp_path: Path) -> None:
         }
     ]
     assert scenario["afterwards"]["vips"] == scenario["vips"]
-    documented = Path(__file__).parents[3].joinpath("docs/start/demo.md").read_text(encoding="utf-8")
+    documented = Path(__file__).parents[3].joinpath("lab/README.md").read_text(encoding="utf-8")
     assert all(f"`{name}`" in documented for name in (*document, *scenario, *scenario["vips"][0]))
 
 

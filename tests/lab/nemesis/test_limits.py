@@ -23,7 +23,7 @@ from lab.nemesis.limits import LIMITS
 from lab.nemesis.reboots import REBOOT_LIMITS
 from tests.lab.nemesis.story import A, B, C, Story
 
-DOCUMENT = Path(__file__).parents[3] / "docs/reference/limits.md"
+DOCUMENT = Path(__file__).parents[3] / "lab/nemesis/README.md"
 ENTRIES = {
     "repeat": "A TCP segment is retransmitted",
     "no-spare": "A UDP datagram is lost",
@@ -51,7 +51,7 @@ ASK = 10  # the TTL with which a node asks another whether it serves a flow
     ("title", "limits"),
     [("When can a healthy connection suffer?", LIMITS), ("Drain and reboot", REBOOT_LIMITS)],
 )
-def test_the_manual_describes_each_exception_and_no_other(title, limits):
+def test_the_readme_describes_each_exception_and_no_other(title, limits):
     section = DOCUMENT.read_text(encoding="utf-8").partition(f"\n## {title}\n")[2].partition("\n## ")[0]
     bullets = re.findall(r"^- \**(.*?)[.,]?(?:\*\*|$)", section, re.MULTILINE)
     assert bullets == [ENTRIES[name] for name in limits]
