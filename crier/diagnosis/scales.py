@@ -110,7 +110,7 @@ TONES: Final[Mapping[str, str]] = {
     **dict.fromkeys(("ok", "alive", "yes"), "good"),
     **dict.fromkeys(("moving", "unknown", "suspect", "away", "warning", "warn", "partial"), "warn"),
     **dict.fromkeys(("unanswered", "several", "conflict", "anomaly", "unserved"), "bad"),
-    **dict.fromkeys(("dead", "error", "fail"), "bad"),
+    **dict.fromkeys(("dead", "unreachable", "error", "fail"), "bad"),
     **dict.fromkeys(("left", "skipped", "no"), "plain"),
     "info": "info",
 }

@@ -158,7 +158,7 @@ def test_a_pod_without_permission_sees_only_the_probes() -> None:
     """Any pod can connect to the health port, and `kubectl port-forward` connects from the pod itself."""
     with embedded() as server, program(server.account) as running:
         running.until("started")
-        assert b"<title>Crier</title>" in running.ask("/")
+        assert b"Crier</title>" in running.ask("/")
         for path in ("/", "/page.json", "/status", "/metrics", "/healthz", "/readyz"):
             # A client with the server's own address, 127.0.0.1, is trusted.  127.0.0.9 plays another pod.
             connection = http.client.HTTPConnection(

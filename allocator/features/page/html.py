@@ -32,7 +32,7 @@ MAX_ROWS: Final = 1000
 MAX_LISTED_SHARES: Final = 10
 """Largest number of nodes whose shares of a VIP's connections (`--balance`) are listed."""
 MAX_UNGROUPED_VIPS: Final = 20
-"""If there are more VIPs, they are grouped by health and pool, and get a search field."""
+"""If there are more VIPs, they are grouped by health and pool."""
 MAX_NODES: Final = 12
 """If there are more nodes, those without problems are folded."""
 MAX_PROBLEMS: Final = 50
@@ -81,23 +81,21 @@ def page(
     `connections`: the number of open connections that each node serves, where it is known.
     """
     notice = f'<p class="notice" role="alert">{escape_html(failure)}</p>' if failure else ""
-    # The values for the placeholders in `_FRAME`.  `find` is the attribute that hides the search field.
-    parts = {"problems": "", "vips": "", "rest": "", "find": " hidden"}
-    parts["head"] = '<h1>Crier</h1><span class="tag bad" role="status">no answer</span>'
+    tone, verdict = ("bad", "out of date") if failure or overview is None else _judge(overview)
+    # The values for the placeholders in `_FRAME`.
+    parts = {"summary": "", "problems": "", "vips": "", "rest": ""}
     if overview is not None:
         colours = {line.name: index % PALETTE for index, line in enumerate(overview.nodes)}
         problems = [problem for problem in overview.problems if problem.severity != "info"]
         hints = [problem for problem in overview.problems if problem.severity == "info"]
         parts = {
-            "head": _head(overview),
+            "summary": _summary(overview),
             "problems": _problems("Problems", problems) + _problems("Hints", hints),
             "vips": _vips(overview.vips, colours),
             "rest": "\n".join(_sections_below_vips(overview, colours, connections or {})),
-            "find": "" if len(overview.vips) > MAX_UNGROUPED_VIPS else " hidden",
         }
-    return _FRAME.format(
-        css=asset("page.css"), js=asset("page.js"), notice=notice, version=escape_html(version), **parts
-    )
+    parts |= {"tone": tone, "verdict": verdict, "notice": notice, "version": escape_html(version)}
+    return _FRAME.format(css=asset("page.css"), js=asset("page.js"), **parts)
 
 
 def _count(number: int, noun: str) -> str:
@@ -108,7 +106,7 @@ def _sections_below_vips(
     overview: Overview, colours: Mapping[str, int], connections: Mapping[str, int]
 ) -> Iterable[str]:
     period = "in the last hour; before a Service's last five moves, some can be missing"
-    yield section("Who served", period, timeline.draw(overview, colours) or _NO_TIMELINE)
+    yield section("Who served", period, timeline.draw(overview, colours))
     if overview.moves:
         yield section("Moves", "the newest first", _moves(overview, colours))
     yield '<div class="two">'
@@ -121,17 +119,19 @@ def _sections_below_vips(
         yield section("Not checked here", "crier doctor runs more checks", f'<p class="none">{names}</p>')
 
 
-def _head(overview: Overview) -> str:
+def _judge(overview: Overview) -> tuple[str, str]:
+    """Return the colour and the words for the header and the tab's title."""
     errors = sum(problem.severity == "error" for problem in overview.problems)
     warnings = sum(problem.severity == "warning" for problem in overview.problems)
     if errors:
-        tone, text = "bad", _count(errors, "problem")
-    elif warnings:
-        tone, text = "warn", _count(warnings, "warning")
-    else:
-        tone, text = "good", "no problems found"
+        return "bad", _count(errors, "problem")
+    if warnings:
+        return "warn", _count(warnings, "warning")
+    return "good", "no problems found"
+
+
+def _summary(overview: Overview) -> str:
     return (
-        f'<h1>Crier</h1><span class="tag {tone}" role="status">{text}</span>'
         f"<p>{_count(len(overview.vips), 'VIP')} on {_count(len(overview.nodes), 'node')}, "
         f"namespace {escape_html(overview.namespace)}"
         f"{'. ' if overview.untested_warning else ''}{overview.untested_warning}</p>"
@@ -153,7 +153,8 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
         if words:
             parts.append(f'<p class="remedy">{escape_html(words)}{":" if command else ""}</p>')
         if command:
-            parts.append(f"<pre>{escape_html(command)}</pre>")
+            button = '<button class="copy" aria-label="Copy the command">Copy</button>'
+            parts.append(f'<div class="command"><pre>{escape_html(command)}</pre>{button}</div>')
         if len(problem.addresses) > 1:
             more = len(problem.addresses) - MAX_NAMED
             names = "".join(f"<span>{escape_html(name)}</span> " for name in problem.addresses[:MAX_NAMED])
@@ -251,6 +252,8 @@ def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | Non
     # `away`: only the kernel replies, not the speaker.  `asked` is the number of other speakers that have
     # responded, and `reachable_for` the number of those that reach this node by gossip.
     state = "away" if line.away else line.state
+    if not state and line.speaker and line.asked:  # gossip forgets a dead member after some minutes
+        state = "unreachable"
     return (
         f"{coloured_node(line.name, colours)}{note}",
         state_badge(state) if state else "–",
@@ -305,32 +308,32 @@ def _moves(overview: Overview, colours: Mapping[str, int]) -> str:
         for move in overview.moves[:MAX_SHOWN_MOVES]
     ]
     heads = ("When (UTC)", "Service", "From", "To", "Why")
-    newest = table("Moves, the newest first", heads, rows[:_OPEN_MOVES], empty_text="")
+    newest = table("Moves, the newest first", heads, rows[:_OPEN_MOVES], "", "moves")
     if len(rows) <= _OPEN_MOVES:
         return newest
-    older = table("Older moves", heads, rows[_OPEN_MOVES:], empty_text="")
+    older = table("Older moves", heads, rows[_OPEN_MOVES:], "", "moves")
     return newest + collapsible("moves", "Older moves", older)
 
 
 _OPEN_MOVES: Final = 5
-_NO_TIMELINE: Final = '<p class="none">There was no move and no outage.</p>'
 _LEADER: Final = '<span class="tag good">leader</span>'
 _FRAME: Final = """<!doctype html>
 <html lang="en">
 <head>
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
-<title>Crier</title>
+<title>{verdict} – Crier</title>
 <link rel="icon" href="data:,">
 <style>{css}</style>
 </head>
 <body>
-<header id="head">{head}</header>
+<header id="head"><h1>Crier</h1><span class="tag {tone}" role="status">{verdict}</span>{summary}</header>
 <main>
 <div id="notice">{notice}</div>
 <div id="problems">{problems}</div>
-<p id="find"{find}><input id="filter" type="search" aria-label="Filter the VIPs" \
+<p id="find"><input id="filter" type="search" aria-label="Filter the VIPs and moves" \
 placeholder="Find an address, Service, node or pool" autocomplete="off" spellcheck="false"></p>
+<p id="no-match" class="none" role="status" hidden>No VIP on this page matches the search.</p>
 <div id="vips">{vips}</div>
 <div id="rest">{rest}</div>
 </main>

@@ -1,52 +1,74 @@
-// The server draws the page; this only fetches it anew, so that what is read does not jump and nothing flickers.
+// The server draws the page; this fetches it anew, and says so whenever the page is out of date.
 "use strict";
-const PERIOD = 3000, PARTS = ["head", "notice", "problems", "vips", "rest"];
+// In milliseconds. A silent server is reported PERIOD + PATIENCE after its last response, and asked again after TIMEOUT.
+const PERIOD = 3000, PATIENCE = 6000, TIMEOUT = 30000;
+const PARTS = ["head", "notice", "problems", "vips", "rest"];
 const part = (id, page = document) => page.getElementById(id), filter = part("filter");
 
-function find() {
+// Hides the VIPs and moves that lack a word of the search field.
+function applyFilter(page) {
   const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
-  for (const row of document.querySelectorAll("table.vips tbody tr"))
+  const hasMatch = (element) => element.querySelector(":is(.vips, .moves) tbody tr:not([hidden])") !== null;
+  for (const row of page.querySelectorAll(":is(.vips, .moves) tbody tr"))
     row.hidden = !words.every((word) => row.textContent.toLowerCase().includes(word));
-  for (const group of document.querySelectorAll("#vips details")) {
-    const found = group.querySelectorAll("tbody tr:not([hidden])").length;
-    group.hidden = found === 0;
-    if (words.length) group.open = found > 0;
+  for (const group of page.querySelectorAll("details:has(.vips, .moves)")) {
+    group.hidden = !hasMatch(group);
+    if (words.length) group.open = true;
   }
+  part("no-match").hidden = !words.length || hasMatch(part("vips", page));
 }
 
-function isSelected(element) {
-  const chosen = getSelection();
-  return !chosen.isCollapsed && element.contains(chosen.anchorNode);
+// Replaces only the nodes that differ, so that a selection or the focus survives wherever the text stays.
+function patch(shown, fresh) {
+  const before = [...shown.childNodes], after = [...fresh.childNodes];
+  after.forEach((node, index) => {
+    const old = before[index];
+    if (!old) shown.append(node);
+    else if (old.cloneNode().isEqualNode(node.cloneNode())) patch(old, node);
+    else old.replaceWith(node);
+  });
+  for (const old of before.slice(after.length)) old.remove();
 }
 
-async function renew() {
-  const began = performance.now();
+function show(fresh) {
+  for (const each of document.querySelectorAll("details[id]")) {
+    const same = part(each.id, fresh);
+    if (same) same.open = each.open;
+  }
+  applyFilter(fresh);
+  for (const id of PARTS) patch(part(id), part(id, fresh));
+  document.title = fresh.title;
+}
+
+function markOutOfDate(reason) {
+  const notice = Object.assign(document.createElement("p"), { className: "notice", role: "alert" });
+  notice.textContent = `${reason} This page is out of date.`;
+  if (part("notice").textContent !== notice.textContent) part("notice").replaceChildren(notice);
+  Object.assign(document.querySelector("#head .tag"), { className: "tag bad", textContent: "out of date" });
+  document.title = "out of date – Crier";
+}
+
+async function refresh() {
+  const watchdog = setTimeout(markOutOfDate, PATIENCE, "The controller is slow to answer.");
   try {
-    const answer = await fetch(location.href, { cache: "no-store" });
-    const fresh = new DOMParser().parseFromString(await answer.text(), "text/html");
-    if (!part("head", fresh)) throw new Error(answer.status);
-    for (const id of PARTS) {
-      const now = part(id), next = part(id, fresh);
-      if (!answer.ok && id !== "notice" && !next.childNodes.length) continue;
-      for (const each of now.querySelectorAll("details[id]")) {
-        const same = next.querySelector("#" + CSS.escape(each.id));
-        if (same) same.open = each.open;
-      }
-      if (now.innerHTML === next.innerHTML || isSelected(now)) continue;
-      const focus = now.contains(document.activeElement) && document.activeElement.closest("details")?.id;
-      now.replaceChildren(...next.childNodes);
-      if (focus) part(focus)?.querySelector("summary").focus({ preventScroll: true });
-    }
-    part("find").hidden = part("find", fresh).hidden;
-    if (filter.value) find();
+    const response = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT) });
+    const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
+    if (part("head", fresh)) show(fresh);
+    else markOutOfDate(`The controller answers with the status ${response.status}.`);
   } catch {
-    const text = document.createElement("p");
-    text.className = "notice";
-    text.setAttribute("role", "alert");
-    text.textContent = "The controller does not answer. This page is out of date.";
-    part("notice").replaceChildren(text);
+    markOutOfDate("The controller does not answer.");
   }
-  setTimeout(renew, Math.max(PERIOD, 10 * (performance.now() - began)));
+  clearTimeout(watchdog);
+  setTimeout(refresh, PERIOD);
 }
-filter.addEventListener("input", find);
-setTimeout(renew, PERIOD);
+
+// Without HTTPS or localhost, a page may not write to the clipboard. The selection then serves Ctrl-C.
+function copyCommand({ target }) {
+  if (!target.matches("button.copy")) return;
+  getSelection().selectAllChildren(target.previousElementSibling);
+  navigator.clipboard?.writeText(target.previousElementSibling.textContent);
+}
+
+filter.addEventListener("input", () => applyFilter(document));
+document.addEventListener("click", copyCommand);
+setTimeout(refresh, PERIOD);

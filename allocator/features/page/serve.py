@@ -7,6 +7,7 @@ when a request arrives, at most once in `MAX_AGE` seconds.
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -34,7 +35,9 @@ T = TypeVar("T")
 MAX_AGE: Final = 2.0
 """Seconds for which the state of the cluster is reused."""
 SPEAKER_TIMEOUT: Final = 3.0
-"""Longest wait in seconds for a speaker's response, so that a dead speaker delays the page little."""
+"""Longest wait in seconds for a speaker's response.  A node that is known to be dead gets a fifth of that."""
+MAX_CPU_SHARE: Final = 0.2
+"""Part of a core that the page may take.  In a large cluster, it shows the same state for longer."""
 API_TIMEOUT: Final = 0.9 * REQUEST_TIMEOUT
 """Longest wait in seconds for the state of the cluster.  It starts again when a request to a pod ends."""
 COUNT_INTERVAL: Final = 15.0
@@ -66,13 +69,15 @@ class StatusPage:
         self._namespace = namespace
         self._version = version
         self._pods = PodClient(api, namespace, Via.NODE, SPEAKER_TIMEOUT)  # not by the API server's proxy
-        self._pods.on_progress = self._extend_deadlines
+        self._pods.on_progress = self._adjust_deadlines
         self._request_scopes: set[trio.CancelScope] = set()
         self._lock = trio.Lock()
         self._responses: dict[Callable[[Overview], Response], Response] = {}
         """The responses that were made from `_overview`, by the function that made each of them."""
         self._overview: Overview | None = None
         self._valid_until = 0.0
+        self._dead_nodes: set[str] = set()
+        """The nodes that no speaker has reached, as of `_overview`."""
         self._connections: dict[str, int] = {}
         """The open connections that each node serves, as of the last count."""
         self._count_at = -math.inf
@@ -112,8 +117,9 @@ class StatusPage:
                 self._request_scopes.remove(scope)
         return problem
 
-    def _extend_deadlines(self) -> None:
-        """Give the waiting requests more time, because a request to a pod has ended."""
+    def _adjust_deadlines(self) -> None:
+        """Give the browsers' requests more time, and those to dead nodes less.  A pod's request has ended."""
+        self._pods.give_up_soon(lambda pod: pod.node in self._dead_nodes)
         for scope in self._request_scopes:
             scope.deadline = trio.current_time() + API_TIMEOUT
 
@@ -131,13 +137,15 @@ class StatusPage:
         thousands of Services, the work takes a second.  So threads do it, and the controller goes on.
         """
         async with self._lock:
-            started_at = trio.current_time()
-            if self._overview is None or started_at >= self._valid_until:
+            if self._overview is None or trio.current_time() >= self._valid_until:
+                cpu_time = time.process_time()
                 cluster = await self._read_cluster()
                 await self._count_connections(cluster)
                 self._overview, self._responses = await _in_thread(partial(overview, cluster)), {}
-                now = trio.current_time()
-                self._valid_until = now + max(MAX_AGE, now - started_at)
+                nodes = self._overview.nodes
+                self._dead_nodes = {each.name for each in nodes if each.asked and not each.reachable_for}
+                pause = (time.process_time() - cpu_time) / MAX_CPU_SHARE
+                self._valid_until = trio.current_time() + max(MAX_AGE, pause)
             if render not in self._responses:
                 self._responses[render] = await _in_thread(partial(render, self._overview))
             return self._responses[render]

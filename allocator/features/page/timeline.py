@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from itertools import islice
 from typing import Final
 
+from allocator.features.page.elements import collapsible
 from crier.diagnosis.overview import Overview
 from crier.kube.model.timestamps import parse_time
 from crier.ops.text import escape_html
@@ -67,10 +69,15 @@ class Announcement:
 
 
 def draw(overview: Overview, colours: Mapping[str, int]) -> str:
-    """Return the SVGs; "" without moves and outages.  `colours`: each node's number in the style sheet."""
+    """Return the SVGs, which can be folded.  `colours`: each node's number in the style sheet."""
     now = _parse(overview.at)
     rows = find_announcements(overview, now)
-    return "".join(_draw(rows, now, colours, size) for size in (WIDE, NARROW)) if rows else ""
+    if not rows:
+        return '<p class="none">There was no move and no outage.</p>'
+    shown = dict(islice(rows.items(), MAX_SERVICES))
+    drawings = "".join(_draw(shown, now, colours, size) for size in (WIDE, NARROW))
+    summary = f"{len(shown)} of {len(rows)} Services with a move or an outage"
+    return collapsible("timeline", summary, drawings, is_open=True)
 
 
 def _draw(rows: Mapping[str, list[Announcement]], now: float, colours: Mapping[str, int], size: Size) -> str:
@@ -126,7 +133,7 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
     Events have whole seconds.  So an announcement or an outage can begin and end at the same time.
     """
     rows = _read_moves(overview, now)
-    owners = {service: vip.owner for vip in overview.vips if vip.owner for service in vip.services}
+    owners = {service: vip.owner for vip in overview.vips if vip.answering for service in vip.services}
     for outage in overview.outages:
         begin, end = _parse(outage.begin), _parse(outage.end) if outage.end else now
         if end >= now - HOUR and begin <= now:
@@ -134,9 +141,13 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
             whole_hour = Announcement(owners.get(outage.service) or "?", now - HOUR, now)
             before = rows.get(outage.service) or [whole_hour]
             rows[outage.service] = list(_cut(before, Announcement(NO_NODE, begin, min(end, now))))
+    for service, row in rows.items():
+        # If all speakers die, none writes an Event about it.  So the last bar may have ended at any time.
+        if service not in owners and row[-1].node not in (NO_NODE, "?"):
+            row[-1] = replace(row[-1], node=f"{row[-1].node}?")
     # Events outlive a deleted Service.
     existing = {service for vip in overview.vips for service in vip.services}
-    return {service: rows[service] for service in sorted(rows.keys() & existing)[:MAX_SERVICES]}
+    return {service: rows[service] for service in sorted(rows.keys() & existing)}
 
 
 def _read_moves(overview: Overview, now: float) -> dict[str, list[Announcement]]:

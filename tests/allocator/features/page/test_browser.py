@@ -1,15 +1,11 @@
-"""Shows the status page in a real browser, as wide as a phone and as a desktop.
+"""Shows the status page in a real browser: its layout, its refresh, and its search field.
 
-The page is in an iframe, and the script `MEASURE` reports its `width`, the texts that are `cut` off by their
-section, and the number of lines `shown`.  `overview_with_a_move()` is the data of a small cluster.
+The script `MEASURE` reports the page's `width`, the texts that are `cut` off by their section, and the number
+of lines `shown`.  `overview_with_a_move()` is the data of a small cluster with a dead node.
 """
 
 from __future__ import annotations
 
-import html as entities
-import json
-import re
-import subprocess
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -19,15 +15,15 @@ import pytest
 from allocator.features.page import html
 from crier.diagnosis.lines import FamilyLine
 from crier.diagnosis.message import Message
-from crier.diagnosis.overview import Overview, Problem
-from tests.allocator.features.page.browser import BROWSER
+from crier.diagnosis.overview import Overview, Problem, overview
+from tests.allocator.features.page.browser import run_in_browser
 from tests.allocator.features.page.builders import overview_with_a_move
-from tests.tools.waiting import PATIENCE
+from tests.crier_cli.builders import cluster
 
 pytestmark = pytest.mark.system
 LONG: Final = "worker-large-0123456789abcdef.rack-17.frankfurt.example.internal"
 MEASURE: Final = """
-const page = document.querySelector("iframe").contentDocument, cut = [];
+const cut = [];
 for (const each of page.querySelectorAll("details")) each.open = true;
 const texts = page.createTreeWalker(page.body, NodeFilter.SHOW_TEXT), range = page.createRange();
 let shown = 0;
@@ -39,7 +35,7 @@ for (let text; (text = texts.nextNode()); ) {
   shown += boxes.length;
   if (boxes.some((box) => box.left < frame.left - 1 || box.right > frame.right + 1)) cut.push(text.data);
 }
-document.body.textContent = JSON.stringify({ width: page.documentElement.scrollWidth, cut, shown });
+return { width: page.documentElement.scrollWidth, cut, shown };
 """
 
 
@@ -65,17 +61,116 @@ def crowded() -> Overview:
     )
 
 
-@pytest.mark.parametrize("width", [390, 1280])
+@pytest.mark.parametrize("width", [390, 768, 1280])
 def test_nothing_is_cut_off(width: int, tmp_path: Path) -> None:
     page = html.page(crowded(), "1", connections={"iris1": 1_048_576})  # "1" is the version
-    # in a frame, because the browser's window cannot be as narrow as a phone
-    (tmp_path / "frame.html").write_text(
-        f'<meta charset="utf-8"><iframe width="{width}" height="3000" srcdoc="{entities.escape(page)}">'
-        f"</iframe><script>onload = () => {{{MEASURE}}}</script>",
-        encoding="utf-8",
-    )
-    command = [*BROWSER, f"--user-data-dir={tmp_path}/browser", "--dump-dom", f"file://{tmp_path}/frame.html"]
-    dump = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=True).stdout
-    found = json.loads(entities.unescape(re.findall("<body>(.*)</body>", dump)[0]))
+    found = run_in_browser(page, MEASURE, tmp_path, width)
     assert (found["cut"], found["width"]) == ([], width)
     assert found["shown"] > 50  # the page was really rendered
+
+
+@pytest.mark.parametrize("width", [700, 850, 940])
+def test_addresses_and_names_stay_on_one_line(width, tmp_path):
+    usual = overview_with_a_move()
+    note = "no node replies to ARP for this address, although one has it " * 2
+    vip = replace(usual.vips[0], address="192.168.100.200", owner="kind-worker2", note=note)
+    script = """
+    const texts = page.createTreeWalker(page.querySelector(".vips"), NodeFilter.SHOW_TEXT), lines = [];
+    for (let text, range = page.createRange(); (text = texts.nextNode()); ) {
+      range.selectNode(text);
+      if (given.words.includes(text.data)) lines.push(range.getClientRects().length);
+    }
+    return lines;
+    """
+    page = html.page(replace(usual, vips=(vip,)), "1")
+    assert run_in_browser(page, script, tmp_path, width, words=[vip.address, vip.owner]) == [1, 1]
+
+
+def test_a_selection_delays_nothing_and_survives(tmp_path):
+    before = overview(cluster())
+    after = replace(overview_with_a_move(), vips=(replace(before.vips[0], owner="elsewhere"),))
+    script = """
+    tab.getSelection().selectAllChildren(page.querySelector(".vips code"));
+    serve(given.after);
+    await sleep(4);
+    const owner = page.querySelector(".vips [data-head=Owner]");
+    return [owner.textContent, String(tab.getSelection()), page.title];
+    """
+    owner, selected, title = run_in_browser(
+        html.page(before, "1"), script, tmp_path, after=html.page(after, "1")
+    )
+    assert (owner, selected, title) == ("elsewhere", "10.20.30.1", "1 problem – Crier")
+
+
+FAILURES = {
+    "silent": """tab.fetch = (_, { signal }) => new Promise((_, reject) => (signal.onabort = reject));""",
+    "stopped": """tab.fetch = async () => { throw new TypeError("Failed to fetch"); };""",
+    "failing proxy": """serve("no healthy upstream", 503);""",
+    "without the API": """serve(given.stale, 503);""",
+}
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+def test_a_server_that_fails_is_shown_in_view_and_in_the_title_until_it_works(failure, tmp_path):
+    healthy = overview(cluster({f"s{number}": (f"10.20.30.{number}",) for number in range(1, 20)}))
+    page, stale = html.page(healthy, "1"), html.page(healthy, "1", "The Kubernetes API does not answer.")
+    script = f"""
+    const look = () => {{
+      const box = page.querySelector(".notice")?.getBoundingClientRect();
+      return [page.title, page.querySelector("#head .tag").className, box?.top >= 0 && tab.scrollY > 200];
+    }};
+    tab.scrollTo(0, 500);
+    {FAILURES[failure]}
+    await sleep(10);
+    const during = look();
+    serve(given.same);
+    await sleep(35);
+    return [during, look()];
+    """
+    assert run_in_browser(page, script, tmp_path, same=page, stale=stale) == [
+        ["out of date – Crier", "tag bad", True],
+        ["no problems found – Crier", "tag good", False],
+    ]
+
+
+def test_a_slow_response_does_not_delay_the_next_request(tmp_path):
+    page = html.page(overview_with_a_move(), "1")
+    script = """
+    let requests = 0;
+    tab.fetch = async () => (requests++, await sleep(3), { text: async () => given.same });
+    await sleep(31);
+    return requests;
+    """
+    assert run_in_browser(page, script, tmp_path, same=page) == 5
+
+
+def test_the_search_filters_vips_and_moves_and_says_when_nothing_matches(tmp_path):
+    page = html.page(overview_with_a_move(), "1")
+    script = """
+    const field = page.getElementById("filter"), results = [];
+    serve(given.same);
+    for (field.value of ["WEB", "mail", ""]) {
+      field.dispatchEvent(new Event("input"));
+      await sleep(4);
+      const count = (css) => [...page.querySelectorAll(css)].filter((x) => x.checkVisibility()).length;
+      results.push(["#filter", ".vips tbody tr", ".moves tbody tr", "#no-match"].map(count));
+    }
+    return results;
+    """
+    assert run_in_browser(page, script, tmp_path, same=page) == [[1, 1, 2, 0], [1, 0, 0, 1], [1, 1, 2, 0]]
+
+
+def test_a_button_copies_the_command_and_keeps_the_focus(tmp_path):
+    state = overview_with_a_move()
+    script = """
+    let copied;
+    Object.defineProperty(tab.navigator, "clipboard", { value: { writeText: (text) => (copied = text) } });
+    page.querySelector("button.copy").focus();
+    serve(given.later);
+    await sleep(4);
+    page.activeElement.click();
+    return copied;
+    """
+    later = html.page(replace(state, problems=(*state.problems, Problem("error", "x", Message("y")))), "1")
+    assert state.problems[0].command
+    assert run_in_browser(html.page(state, "1"), script, tmp_path, later=later) == state.problems[0].command

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import math
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from html.parser import HTMLParser
 from typing import Any
@@ -32,7 +34,7 @@ from crier.diagnosis.overview import Overview, Problem, overview
 from crier.diagnosis.vips import VipLine
 from crier.inspect import reader
 from crier.inspect.cluster import ClusterState
-from crier.inspect.pod_client import PodClient, Via
+from crier.inspect.pod_client import PodClient, Unreachable, Via
 from crier.inspect.reader import ClusterReader
 from crier.kube import resources
 from crier.kube.client import Api
@@ -93,7 +95,10 @@ def test_a_hint_is_not_a_problem() -> None:
         Problem("warning", "iris1", Message("is slow")),
     )
     page = html.page(replace(overview_with_a_move(), problems=(hint,)), "1")
-    assert re.findall(r"no problems|(?:Problems|Hints) <small>\d", page) == ["no problems", "Hints <small>1"]
+    assert re.findall(r"no problems(?= found<)|(?:Problems|Hints) <small>\d", page) == [
+        "no problems",
+        "Hints <small>1",
+    ]
     page = html.page(replace(overview_with_a_move(), problems=(warning, hint)), "1")
     assert re.findall(r"(Problems|Hints) <small>(\d)", page) == [("Problems", "1"), ("Hints", "1")]
 
@@ -216,7 +221,26 @@ def test_the_timeline_shows_every_announcement() -> None:
     drawn = draw(summary, {})  # {}: the nodes' colours
     # There are two drawings, each with one bar (`rect`) for each announcement.
     assert drawn.count("<rect") == 2 * drawn.count("<svg") == 4, "for a wide and for a narrow screen"
-    assert draw(replace(summary, moves=()), {}) == ""
+    assert "<svg" not in draw(replace(summary, moves=()), {})
+
+
+def test_the_timeline_says_how_many_services_it_leaves_out() -> None:
+    summary = overview(cluster({f"s{number}": (f"10.20.30.{number}",) for number in range(1, 51)}))
+    moves = tuple(Move(summary.at, vip.services[0], vip.owner, "layer2", "") for vip in summary.vips)
+    assert "<summary>40 of 50 Services" in draw(replace(summary, moves=moves), {})
+
+
+def test_the_timeline_draws_no_owner_that_no_speaker_confirms() -> None:
+    summary = overview_with_a_move()
+    silent = replace(summary, vips=(replace(summary.vips[0], answering=()),))
+    (row,) = find_announcements(silent, 1_800_000_000.0).values()
+    assert row[-1].node == f"{summary.vips[0].owner}?"
+
+
+def test_a_node_that_gossip_has_forgotten_is_unreachable() -> None:
+    summary = overview_with_a_move()
+    nodes = tuple(replace(node, state="") if node.state == "dead" else node for node in summary.nodes)
+    assert '"tag bad">unreachable<' in html.page(replace(summary, nodes=nodes), "1")
 
 
 def test_the_timeline_shows_when_no_node_served() -> None:
@@ -239,14 +263,11 @@ def test_the_timeline_shows_when_no_node_served() -> None:
     assert "no node" in draw(still, {})
 
 
-def test_many_vips_are_in_groups_and_can_be_filtered() -> None:
-    few = Reader(html.page(overview_with_a_move(), "1"))  # the search field, id="find", needs over 20 VIPs
-    assert "hidden" in next(item for item in few.all("p") if item.get("id") == "find")
+def test_many_vips_are_in_groups() -> None:
     services = {f"s{number:03}": (f"10.20.30.{number}",) for number in range(100)}
     # No node answers for three of the 100 VIPs.
     summary = overview(cluster(services, answering={f"10.20.30.{number}": () for number in range(3)}))
     many = Reader(html.page(summary, "1"))
-    assert "hidden" not in next(item for item in many.all("p") if item.get("id") == "find")
     groups = [item["id"] for item in many.all("details") if (item["id"] or "").startswith("vips-")]
     assert groups[0] == "vips-unanswered-default", "what is broken comes first"  # vips-HEALTH-POOL
     assert not [item for item in many.all("details") if "open" in item]
@@ -336,6 +357,40 @@ async def test_the_page_waits_as_long_as_speakers_answer(
     monkeypatch.setattr(page, "_read_cluster", read_many)
     monkeypatch.setattr("allocator.features.page.serve._in_thread", at_once)
     assert (await page.show()).status == 200
+
+
+async def test_a_dead_node_does_not_slow_the_page(monkeypatch, autojump_clock) -> None:
+    state = cluster(dead=["iris2"])
+
+    async def respond(pod, *_):
+        await trio.sleep(math.inf if pod.node == "iris2" else 0.1)
+        return b"{}"
+
+    async def fetch(pod):
+        with suppress(Unreachable):
+            await page._pods.fetch(pod, "/status", dict)
+
+    async def read_cluster():
+        async with trio.open_nursery() as nursery:
+            for speaker in state.speakers:
+                nursery.start_soon(fetch, speaker.pod)
+        return state
+
+    async def at_once(work=str):
+        return work()
+
+    page = StatusPage(Api.__new__(Api), "metallb-system", "1")
+    monkeypatch.setattr(page, "_read_cluster", read_cluster)
+    monkeypatch.setattr(page._pods, "_get_token", at_once)
+    monkeypatch.setattr(page._pods, "_directly", respond)
+    monkeypatch.setattr("allocator.features.page.serve._in_thread", at_once)
+    waits = []
+    for _ in range(2):
+        await trio.sleep(60)
+        began = trio.current_time()
+        await page.show()
+        waits.append(trio.current_time() - began)
+    assert waits == pytest.approx([3.0, 0.7])  # on the virtual clock; the first reading finds the dead node
 
 
 async def test_a_new_service_does_not_inherit_the_events_of_a_deleted_one_with_its_name() -> None:
