@@ -95,6 +95,12 @@ class TokenFile:
                 self._token, self._read_at = self._read(), self._clock()
             return self._token
 
+    def is_replaced(self) -> bool:
+        """Read the file again now, and return whether it has another token.  Raises NoCredentials."""
+        with self._lock:
+            old, self._token = self._token, self._read()
+            return self._token != old
+
     def _read(self) -> str:
         try:
             token = decode_text(self._path.read_bytes()).strip()
@@ -137,6 +143,9 @@ class PodAccess(AnonymousAccess):
 
     def credentials(self) -> Mapping[str, str]:
         return {"authorization": f"Bearer {self._token.read()}"}
+
+    def note_refusal(self) -> bool:
+        return self._token.is_replaced()
 
 
 def is_header_value(text: str) -> bool:

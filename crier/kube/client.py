@@ -23,6 +23,7 @@ from crier.kube.access import SERVICE_HOST, Access, AnonymousAccess, NoCluster, 
 from crier.kube.errors import unavailable
 from crier.kube.pages import PAGE, Page, Pager
 from crier.kube.resources import Resource
+from crier.kube.retry import repeat_while_busy
 from crier.kube.transport import Transport
 
 T = TypeVar("T")
@@ -88,12 +89,18 @@ class Api:
 
     If a request fails, they raise a subclass of `ApiError`. If there was no response, it is `Unavailable`. In
     this case, and after a cancellation, the request may have had its effect or not.
+
+    While the server is busy, a read is repeated within `timeout` seconds.  A write is repeated only with
+    `repeats_writes`: controller and speakers build it anew instead, from the state at that time.
     """
 
-    def __init__(self, transport: Transport, *, timeout: float = REQUEST_TIMEOUT) -> None:
+    def __init__(
+        self, transport: Transport, *, timeout: float = REQUEST_TIMEOUT, repeats_writes: bool = False
+    ) -> None:
         self.url = transport.host
         self.transport = transport
         self._timeout = timeout
+        self._repeats_writes = repeats_writes
         self._limiter = trio.CapacityLimiter(MAX_CONCURRENT)
         self._watches: set[trio.CancelScope] = set()
 
@@ -156,7 +163,7 @@ class Api:
         """Send a GET request for any path, with additional headers. `timeout` is in seconds."""
         seconds = self._timeout if timeout is None else timeout
         call = functools.partial(self.transport.request, "GET", path, headers=headers, timeout=seconds)
-        return await self.in_thread(call)
+        return await repeat_while_busy(functools.partial(self.in_thread, call), seconds)
 
     async def list_pages(
         self,
@@ -178,7 +185,8 @@ class Api:
         )
         token = ""
         while True:
-            page = await self.in_thread(functools.partial(pager.fetch, token))
+            fetch = functools.partial(self.in_thread, functools.partial(pager.fetch, token))
+            page = await repeat_while_busy(fetch, self._timeout)
             yield page
             token = page.next_page
             if not token:
@@ -292,4 +300,7 @@ class Api:
         )
 
     async def _request(self, method: str, path: str, **options: Any) -> bytes:
-        return await self.in_thread(functools.partial(self.call, method, path, **options))
+        request = functools.partial(self.in_thread, functools.partial(self.call, method, path, **options))
+        return await repeat_while_busy(
+            request, self._timeout if method == "GET" or self._repeats_writes else 0.0
+        )

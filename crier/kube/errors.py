@@ -45,7 +45,7 @@ class Invalid(ApiError):
 
 
 class TooManyRequests(ApiError):
-    """Status 429, or 503 with the header Retry-After: the API server is busy."""
+    """Status 429, or 5xx with the header Retry-After: the API server is busy."""
 
     retry_after: float = 1.0
     """Seconds until the next attempt is allowed."""
@@ -118,7 +118,7 @@ def status_error(body: StatusWire, status: int = 0, retry_after: str | None = No
     if status == 409:
         return (AlreadyExists if body.reason == "AlreadyExists" else Conflict)(status, reason, message)
     wait = _wait(retry_after, body)
-    if status == 429 or (status == 503 and wait is not None):
+    if status == 429 or (status >= 500 and wait is not None):
         error = TooManyRequests(status, reason, message)
         error.retry_after = 1.0 if wait is None else wait
         return error

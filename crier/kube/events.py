@@ -92,7 +92,7 @@ class Aggregator:
     def __init__(self) -> None:
         self._recent: OrderedDict[_RepetitionKey, Event] = OrderedDict()
         """The last event with each key, the least recently used first."""
-        self._limit = RateLimit(BURST, REFILL, MAX_LIMITED)  # a token bucket for each object
+        self._limit = RateLimit(BURST, REFILL, MAX_LIMITED)  # for each object and type
         self._serial = 0
 
     def offer(
@@ -108,7 +108,9 @@ class Aggregator:
 
         `now` is the Unix time in seconds.
         """
-        if not self._limit.try_acquire(hash(about), now):  # the hash keeps no texts of deleted objects
+        if not self._limit.try_acquire(
+            hash((about, kind)), now
+        ):  # the hash keeps no texts of deleted objects
             return None
         message = message if len(message) <= MAX_MESSAGE else message[: MAX_MESSAGE - 3] + "..."
         same = (about, kind, reason, message)

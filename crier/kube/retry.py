@@ -1,4 +1,4 @@
-"""Repeats a read of the API on which a program bases a decision, until the response can be trusted."""
+"""Repeats requests to the API: while the server is busy, or until the response to a read can be trusted."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from crier.kube.errors import ApiError, Forbidden, NotFound
+from crier.kube.errors import ApiError, Forbidden, NotFound, TooManyRequests
 from crier.ops import logs
 from crier.ops.pacing import backoff_seconds
 
@@ -19,6 +19,24 @@ MAX_REFUSALS: Final = 6
 """Number of refusals in a row that show a missing permission.  With the backoff, they take about two seconds.
 A single one proves nothing: a starting API server sends 403 until it has read the roles, and a replaced token
 gets 401."""
+MIN_PAUSE: Final = 0.1
+"""Seconds between two attempts if the server demands less."""
+
+
+async def repeat_while_busy(request: Callable[[], Awaitable[T]], timeout: float) -> T:
+    """Return the result of `request`.  Like client-go, repeat it after the pause that a busy server demands.
+
+    Raises TooManyRequests if the next attempt would begin later than `timeout` seconds after the first.
+    """
+    deadline = trio.current_time() + timeout
+    while True:
+        try:
+            return await request()
+        except TooManyRequests as problem:
+            next_at = trio.current_time() + max(problem.retry_after, MIN_PAUSE)
+            if next_at >= deadline:
+                raise
+        await trio.sleep_until(next_at)
 
 
 async def read_with_retries(read: Callable[[], Awaitable[T]], failure_event: str) -> T:

@@ -28,6 +28,7 @@ from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, Gone, TooManyRequests
 from crier.kube.pages import Pager
 from crier.kube.resources import Resource
+from crier.kube.retry import repeat_while_busy
 from crier.kube.transport import Stream
 from crier.kube.watch_events import Change, EventDecoder, version_number
 from crier.ops.clock import monotonic, unix_time
@@ -346,10 +347,14 @@ class _Watcher(Generic[T]):
         different = False
         token = ""
         while True:
-            fetch = functools.partial(self._fetch_page, token)
-            changes, version, token = await trio.to_thread.run_sync(
-                fetch, abandon_on_cancel=True, limiter=self._limiter
+            fetch = functools.partial(
+                trio.to_thread.run_sync,
+                self._fetch_page,
+                token,
+                abandon_on_cancel=True,
+                limiter=self._limiter,
             )
+            changes, version, token = await repeat_while_busy(fetch, LIST_TIMEOUT)
             seen.update(change.key for change in changes)
             different |= self._apply(changes, monotonic(), listed=True)
             if not token:

@@ -125,7 +125,7 @@ async def show_progress(terminal: TextIO) -> None:
 async def _connect_and_work(options: argparse.Namespace, work: Work) -> int:
     with waiting_for("the credentials of your kubeconfig"):
         transport = await trio.to_thread.run_sync(log_in, options, abandon_on_cancel=True)
-    api = Api(transport, timeout=options.timeout)
+    api = Api(transport, timeout=options.timeout, repeats_writes=True)
     out = Output(sys.stderr if options.json else sys.stdout, color=not options.no_color)
     try:
         scope = await _apply_namespace(api, options)
