@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import VIEWER
 from crier.inspect.reader import SOURCES, ReadOptions
 from crier.inspect.surroundings import WEBHOOK_KINDS
+from crier.inspect.unread import NotRead
 from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.ops.remedies import Remedy
@@ -63,7 +65,6 @@ PERMISSIONS: Final = (
     *(
         Permission("list", source.resource, "every subcommand", in_own_namespace=source.in_own_namespace)
         for source in SOURCES
-        if not source.optional
     ),
     Permission("list", resources.NETWORK_POLICIES, "doctor"),
     *(Permission("list", kind, "doctor") for kind in WEBHOOK_KINDS),
@@ -163,7 +164,9 @@ async def examine(command: Command, options: ReadOptions) -> tuple[ClusterState,
         cluster = await read_cluster_best_effort(command, options)
     with waiting_for(DIAGNOSIS):
         # Hints about options for a faster failover.  `crier status` does not show them.
-        advice = (*report_pod_failover_inactive(cluster), *describe_bgp_failover(cluster))
+        advice = [*report_pod_failover_inactive(cluster)]
+        with suppress(NotRead):
+            advice += describe_bgp_failover(cluster)
         checks = tuple(map(Check.from_finding, (*permissions, *diagnose(cluster), *advice)))
     return cluster, Report(checks, count_states(checks))
 

@@ -23,7 +23,12 @@ from crier.kube.model.addresses import parse_valid_addresses
 from crier.policy.taken_addresses import merge_unexpired_taken, taken_expires_at
 from crier_cli.common import tables
 from crier_cli.common.allocation import OF_ALLOCATION, RangeLine, list_ranges, load_table
-from crier_cli.common.cluster import read_address, read_cluster, require_kinds
+from crier_cli.common.cluster import (
+    read_address,
+    read_cluster_best_effort,
+    require_kinds,
+    require_services_or_pools,
+)
 from crier_cli.common.command import CliError, Command, run_subcommand
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
@@ -98,17 +103,20 @@ def main(argv: list[str]) -> int:
 
 
 async def show(command: Command) -> Exit:
-    cluster = await read_cluster(command, OPTIONS)
+    cluster = (await read_cluster_best_effort(command, OPTIONS)).read_part
+    require_services_or_pools(cluster)
     name: str | None = command.options.pool
-    table = load_table(cluster, await read_reservations(command.api, command.namespace))
+    reservations = () if cluster.failed_kinds else await read_reservations(command.api, command.namespace)
+    table = load_table(cluster, reservations)
     if address := read_address(name):
         require_kinds(cluster, "ipaddresspools")
         if (owner := table.pools.pool_containing(address)) is None:
             raise CliError(Exit.NOT_FOUND, f"no IPAddressPool has {address}")
         name = owner.name
     lines = pool_lines(cluster) if name is None else (_find_pool(cluster, name),)
-    pools = [_count_free(line, table) for line in lines]
-    ranges = tuple(list_ranges(table, name, address)) if name else ()
+    # Only all objects together show that an address is free.  Otherwise the controller's counts remain.
+    pools = [line if cluster.failed_kinds else _count_free(line, table) for line in lines]
+    ranges = tuple(list_ranges(table, name, address)) if name and not cluster.failed_kinds else ()
     taken = [line for line in _list_taken(cluster) if name in (None, line.pool)]
     of_nodes = tuple(line for line in _list_node_addresses(cluster) if name in (None, line.pool))
     addresses = [each for each in _list_addresses(cluster, table) if name in (None, each.pool)]

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 from crier.diagnosis.bgp_routes import planned_peers
 from crier.election.candidates import ServiceDecision, find_nodes_allowed_by_endpoints
@@ -22,7 +22,7 @@ from crier.election.ranking import DOUBTS, RankedNode, Reason
 from crier.election.reason_texts import describe_owner, describe_reason
 from crier.inspect.cluster import ClusterState
 from crier_cli.common import tables
-from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_kinds, require_node
+from crier_cli.common.cluster import FOR_ELECTION, read_cluster, require_node
 from crier_cli.common.command import Command, run_subcommand
 from crier_cli.common.election import (
     Election,
@@ -34,11 +34,6 @@ from crier_cli.common.election import (
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Styled, Table
 from crier_cli.common.parsers import make_parser
-
-REQUIRED: Final = ("endpointslices", "ipaddresspools", "nodes", "services")
-"""Kinds of API objects that the simulation needs.  If one cannot be read, `crier simulate` ends with an
-error."""
-
 
 Outcome: TypeAlias = Literal["stays", "moves", "lost", "none"]
 
@@ -97,7 +92,6 @@ async def show(command: Command) -> Exit:
     cluster = await read_cluster(command, FOR_ELECTION)
     node: str = command.options.node
     require_node(cluster, node)
-    require_kinds(cluster, *REQUIRED)
     simulation = simulate(cluster, command.options.action, node)
     command.print_result("Simulation", simulation, render)
     return Exit.WRONG if simulation.lost else Exit.OK

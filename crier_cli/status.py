@@ -13,7 +13,7 @@ from typing import Final
 from crier.diagnosis.overview import Overview, Problem, overview
 from crier.inspect.reader import ReadOptions
 from crier_cli.common import tables
-from crier_cli.common.cluster import has_missing_data, read_cluster
+from crier_cli.common.cluster import has_missing_data, read_cluster_best_effort, require_services_or_pools
 from crier_cli.common.command import Command, run_subcommand
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Styled
@@ -36,7 +36,8 @@ def main(argv: list[str]) -> int:
 async def show(command: Command) -> Exit:
     # `host` also fetches the nodes' settings.  `recheck_lan` lets speakers send new ARP or NDP requests for
     # the VIPs.
-    cluster = await read_cluster(command, ReadOptions(host=True, recheck_lan=True))
+    cluster = await read_cluster_best_effort(command, ReadOptions(host=True, recheck_lan=True))
+    require_services_or_pools(cluster)
     with waiting_for(DIAGNOSIS):
         summary = overview(cluster)
     command.print_result("Status", summary, partial(render, everything=command.options.all))

@@ -150,7 +150,9 @@ def overview(cluster: ClusterState) -> Overview:
         pools=survey.pools,
         vips=survey.vips,
         controllers=controllers,
-        moves=list_moves(cluster.services.values(), cluster.events, owners, cluster.read_at)[:MAX_MOVES],
+        moves=list_moves(cluster.read_part.services.values(), cluster.events, owners, cluster.read_at)[
+            :MAX_MOVES
+        ],
         outages=reconstruct_outages(cluster.events)[-MAX_MOVES:],  # the newest are last
         problems=tuple(Problem.from_finding(each) for each in findings if each.severity != "skipped"),
         versions=count_versions(survey.nodes, controllers),

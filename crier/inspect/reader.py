@@ -1,7 +1,7 @@
 """Reads the state of a cluster (`ClusterState`) from the Kubernetes API and from Crier's pods.
 
-Data that cannot be read is listed in `read_errors`, and the rest is still returned.  So `crier` also helps
-when a part of the cluster is broken.
+A kind that cannot be read is `Unread`, and listed in `read_errors`.  The rest is still returned, so `crier`
+also helps when a part of the cluster is broken.
 
 To keep the documents of a large cluster small, a few speakers return the view `all`, which covers the whole
 cluster.  The rest return the short view `own`, with only their own part, and `DocumentCompleter` fills in
@@ -97,8 +97,6 @@ class Source:
     """True if only the objects in Crier's namespace are read."""
     labels: str = ""
     """Label selector of the objects."""
-    optional: bool = False
-    """True if a missing permission is no error, because a user's role for MetalLB need not grant it."""
 
 
 SOURCES: Final = (
@@ -113,7 +111,7 @@ SOURCES: Final = (
     Source(resources.SERVICE_L2_STATUSES, ServiceL2Status.decode),
     Source(resources.SERVICE_BGP_STATUSES, ServiceBgpStatus.decode),
     Source(resources.CONFIGURATION_STATES, ConfigurationState.decode),
-    Source(resources.LEASES, NodeFacts.decode, labels=f"{LABEL}={LABEL_VALUE}", optional=True),
+    Source(resources.LEASES, NodeFacts.decode, labels=f"{LABEL}={LABEL_VALUE}"),
 )
 
 
@@ -155,9 +153,8 @@ class ClusterReader:
             if options.speakers:
                 nursery.start_soon(self._read_pods, options)
             surroundings = await read_surroundings(self._batch, self._namespace) if options.host else NOT_READ
-        return replace(
-            self._make_state(options, surroundings), dynamic_pools=await self._read_dynamic_pools()
-        )
+        dynamic_pools = await self._read_dynamic_pools()
+        return replace(self._make_state(options, surroundings), dynamic_pools=dynamic_pools).mark_unread()
 
     async def _read_dynamic_pools(self) -> DynamicState:
         """Read the addresses that pools have got by DHCP or from the LAN's IPv6 prefix.  The controller
@@ -165,15 +162,17 @@ class ClusterReader:
         """
         if not any(pool.is_dynamic for pool in self._objects.get("ipaddresspools", ())):
             return DynamicState()
+        selector = f"metadata.name={STATE_LEASE}"  # the user's role may only list Leases
+        pages = self._api.list_pages(resources.LEASES, namespace=self._namespace, field_selector=selector)
         try:
-            document = await self._api.get(resources.LEASES, STATE_LEASE, namespace=self._namespace)
-            return StateLease.decode(document).state or DynamicState()
+            for item in [item async for page in pages for item in page.items]:
+                return StateLease.decode(bytes(item)).state or DynamicState()
         except Unavailable:
             raise
-        except (NotFound, DecodeError):
+        except DecodeError:
             pass
-        except ApiError as problem:
-            self._note_error(resources.LEASES, problem)
+        except ApiError as problem:  # the pools' addresses are unknown, too
+            self._note_error(resources.IP_ADDRESS_POOLS, problem)
         return DynamicState()
 
     def _note_error(self, kind: Resource, problem: ApiError) -> None:
@@ -209,7 +208,7 @@ class ClusterReader:
             ),
             speakers=tuple(sorted(self._speakers.values(), key=lambda each: (each.node, each.pod.name))),
             controllers=tuple(sorted(self._controllers, key=lambda controller: controller.pod.name)),
-            read_errors=dict(sorted(self._read_errors.items())),
+            read_errors=dict(sorted({**self._read_errors, **surroundings.errors}.items())),
             unknown_kinds=tuple(sorted(self._unknown_kinds)),
             unread={**dict.fromkeys(left_out, NOT_NEEDED), **surroundings.unread},
             surroundings=surroundings,
@@ -257,8 +256,7 @@ class ClusterReader:
             self._unknown_kinds.append(kind.plural)
             errors[kind.plural] = f"the cluster has no {kind.plural}: Crier's CRDs are not installed"
         except ApiError as problem:
-            if not (source.optional and isinstance(problem, Forbidden)):
-                self._note_error(kind, problem)
+            self._note_error(kind, problem)
         self._objects[kind.plural] = (*self._objects.get(kind.plural, ()), *objects)
 
     def _decode_valid(self, source: Source, items: list[bytes]) -> Iterator[Any]:

@@ -17,7 +17,7 @@ import trio
 
 from crier.kube import resources
 from crier.kube.client import Api
-from crier.kube.errors import ApiError, Forbidden, NotFound
+from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.webhooks import Webhook, decode_webhooks
@@ -84,6 +84,8 @@ class Surroundings:
     """The inputs that were not read, each with the reason.  An unreadable ConfigMap counts as absent."""
     webhooks: tuple[Webhook, ...] = ()
     """The admission webhooks that cover MetalLB's custom resources."""
+    errors: Mapping[str, str] = field(default_factory=dict)
+    """The part of `unread` whose list has failed for another reason than a missing permission."""
 
 
 NOT_READ: Final = Surroundings(unread=dict.fromkeys(_INPUTS.values(), NOT_NEEDED))
@@ -94,14 +96,18 @@ NOT_READ: Final = Surroundings(unread=dict.fromkeys(_INPUTS.values(), NOT_NEEDED
 async def read_surroundings(api: Api, namespace: str) -> Surroundings:
     """Read these objects, as far as the user may.  Raises Unavailable if the API server does not respond."""
     listed: dict[resources.Resource, list[bytes]] = {}
+    errors: dict[str, str] = {}
 
     async def list_all(resource: resources.Resource) -> None:
         try:
             listed[resource] = [bytes(item) async for page in api.list_pages(resource) for item in page.items]
         except NotFound:
             listed[resource] = []  # the check `crds` reports it
-        except Forbidden:
-            pass
+        except Unavailable:
+            raise
+        except ApiError as problem:
+            if not isinstance(problem, Forbidden):
+                errors[_INPUTS[resource]] = problem.message
 
     async with trio.open_nursery() as nursery:
         for kind in _INPUTS:
@@ -125,7 +131,8 @@ async def read_surroundings(api: Api, namespace: str) -> Surroundings:
         proxy_mode=mode[1] if mode else "",
         strict_arp=strict_arp,
         has_old_configuration=is_old,
-        unread=unread,
+        unread=unread | errors,
+        errors=errors,
         webhooks=tuple(webhooks),
     )
 

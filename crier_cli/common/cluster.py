@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from crier.inspect.cluster import ClusterState, Speaker
+from crier.inspect.cluster import FIELDS, ClusterState, Speaker
 from crier.inspect.pod_client import Unreachable, add_query
 from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
@@ -20,21 +20,7 @@ from crier.kube.model.annotations import LOAD_BALANCER_IPS
 from crier_cli.common.command import CliError, Command
 from crier_cli.common.exit_status import Exit
 
-FOR_ELECTION: Final = ReadOptions(
-    kinds=frozenset(
-        {
-            "services",
-            "endpointslices",
-            "nodes",
-            "ipaddresspools",
-            "l2advertisements",
-            "servicel2statuses",
-            "servicebgpstatuses",
-            "configurationstates",
-            "leases",
-        }
-    )
-)
+FOR_ELECTION: Final = ReadOptions(kinds=frozenset(FIELDS))
 """The data that is needed for the election, which computes the node that gets each Service's addresses."""
 SHORT_TIMEOUT: Final = 1.0
 """Timeout in seconds for a speaker that did not respond to an earlier request."""
@@ -42,17 +28,22 @@ SHORT_TIMEOUT: Final = 1.0
 T = TypeVar("T")
 
 
+async def read_cluster(command: Command, options: ReadOptions) -> ClusterState:
+    """Read the state of the cluster.  Raises CliError unless all requested kinds, but Events, were read."""
+    cluster = await read_cluster_best_effort(command, options)
+    require_kinds(cluster, "nodes", "ipaddresspools", "pods", *cluster.failed_kinds)
+    return cluster
+
+
 async def read_cluster_best_effort(command: Command, options: ReadOptions) -> ClusterState:
-    """Read the state of the cluster.  A missing permission is only noted in its `read_errors`."""
+    """Read as much as possible, for a subcommand that changes nothing, and reports the `read_errors`."""
     return await ClusterReader(command.api, command.namespace, command.pods).read(options)
 
 
-async def read_cluster(command: Command, options: ReadOptions) -> ClusterState:
-    """Read the state of the cluster.  Raises CliError if the user may read neither Services nor pools."""
-    cluster = await read_cluster_best_effort(command, options)
-    if not cluster.services and not cluster.pools:
+def require_services_or_pools(cluster: ClusterState) -> None:
+    """Check that there is something to show.  Raises CliError if that lacks only a permission."""
+    if not cluster.read_part.services and not cluster.read_part.pools:
         require_kinds(cluster, *sorted(cluster.forbidden_kinds & {"services", "ipaddresspools"}))
-    return cluster
 
 
 def require_kinds(cluster: ClusterState, *plurals: str) -> None:
@@ -84,13 +75,12 @@ def find_services_at(cluster: ClusterState, address: Address) -> list[str]:
 def has_missing_data(cluster: ClusterState) -> bool:
     """Return True if a speaker did not respond or a resource could not be read."""
     has_silent_speaker = any(speaker.error or speaker.host_error for speaker in cluster.speakers)
-    lacks_speakers = cluster.needs_speakers and not cluster.speakers
+    lacks_speakers = not cluster.speakers and cluster.read_part.needs_speakers
     return bool(cluster.read_errors) or lacks_speakers or has_silent_speaker
 
 
 def require_node(cluster: ClusterState, node: str) -> None:
-    """Check that the node exists.  Raises CliError if it does not, or if the nodes cannot be read."""
-    require_kinds(cluster, "nodes")
+    """Check that the node exists.  Raises CliError."""
     if node not in cluster.nodes:
         names = ", ".join(sorted(cluster.nodes)) or "none"
         raise CliError(Exit.NOT_FOUND, f"there is no node {node}; existing nodes: {names}")

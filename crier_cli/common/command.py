@@ -19,6 +19,7 @@ import trio
 
 from crier.diagnosis.message import to_json_type
 from crier.inspect.pod_client import PodClient, Via
+from crier.inspect.unread import NotRead
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, LoginFailed, NotFound, Unavailable
 from crier.kube.transport import NoCluster
@@ -97,7 +98,7 @@ def run_subcommand(options: argparse.Namespace, prog: str, work: Work) -> int:
     """Connect to the cluster, run `work`, print its error if it fails, and return the exit status."""
     try:
         return trio.run(_run, options, work)
-    except* (CliError, NoCluster, CannotWrite, ApiError, KeyboardInterrupt) as group:
+    except* (CliError, NoCluster, CannotWrite, ApiError, NotRead, KeyboardInterrupt) as group:
         text, status = _describe(_first(group))
     if text:
         Output(sys.stderr).say(f"{prog}: {text}", wrap=True)

@@ -89,7 +89,7 @@ class Drill:
     async def run(self) -> None:
         """Run the drill, and delete its namespace in any case.  Raises ApiError and CliError."""
         cluster = await read_cluster(self._command, ReadOptions())
-        require_kinds(cluster, "nodes", "pods", "ipaddresspools", "l2advertisements")
+        require_kinds(cluster, "l2advertisements")  # also if its CRD is missing
         for node in self._options.node:
             require_node(cluster, node)
         if len(cluster.nodes) < 2:

@@ -156,7 +156,9 @@ async def test_the_probes_of_why_overlap(later_owner: str, autojump_clock: MockC
         tested_owners.append(vips[0].owner)
         return {}
 
-    monkeypatch.setattr(why, "read_cluster", AsyncMock(return_value=cluster(placed={"web": "iris1"})))
+    monkeypatch.setattr(
+        why, "read_cluster_best_effort", AsyncMock(return_value=cluster(placed={"web": "iris1"}))
+    )
     monkeypatch.setattr(local_probes, "read_neighbors", AsyncMock(return_value={}))
     monkeypatch.setattr(local_probes, "find_source", lambda _: "")  # so that nothing is sent
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)

@@ -80,7 +80,10 @@ def objects(survey: Survey) -> Iterator[Finding]:
 )
 def mistakes(survey: Survey) -> Iterator[Finding]:
     """Report configuration objects that Crier has decoded, but refuses as invalid."""
-    return (explain_refused(each, survey.cluster.namespace) for each in find_refused_objects(survey.cluster))
+    return (
+        explain_refused(each, survey.cluster.namespace)
+        for each in find_refused_objects(survey.cluster.read_part)
+    )
 
 
 @check("pools", needs=["ipaddresspools"])

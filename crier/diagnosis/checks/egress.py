@@ -84,8 +84,7 @@ def unready(survey: Survey) -> Iterator[Finding]:
     its VIP looks healthy, although no client is served.
     """
     cluster = survey.cluster
-    has_slices = "endpointslices" not in {*cluster.read_errors, *cluster.unread}
-    if not has_slices or not any(each.egress.enabled for each in cluster.speaker_reports.values()):
+    if not any(each.egress.enabled for each in cluster.speaker_reports.values()):
         return
     slices, faults = group_by_service(cluster.slices), []
     announced = (  # `answers` reports the other VIPs
@@ -136,7 +135,7 @@ def requests_egress(cluster: ClusterState, service: Service) -> bool:
 def find_pod_nodes(cluster: ClusterState) -> dict[str, set[str]]:
     """Return for each Service the nodes with its pods, ready or not."""
     nodes: dict[str, set[str]] = defaultdict(set)
-    for each in cluster.slices:
+    for each in cluster.read_part.slices:
         nodes[each.service_key].update(pod.node_name for pod in each.endpoints if pod.node_name)
     return nodes
 

@@ -142,7 +142,7 @@ def _explain_no_speakers(survey: Survey) -> Finding:
 
 def _find_affected_services(survey: Survey, dead: Container[str]) -> Iterator[str]:
     """Yield the Services that still send connections to pods on dead nodes, or have no other pods."""
-    slices = group_by_service(survey.cluster.slices)
+    slices = group_by_service(survey.cluster.read_part.slices)
     for key in sorted({key for vip in survey.vips for key in vip.services}):
         pods = [pod for each in slices.get(key, ()) for pod in each.endpoints]
         lost = [pod for pod in pods if pod.node_name in dead]
@@ -170,7 +170,7 @@ def _find_faulty_speakers(survey: Survey) -> Iterator[tuple[str, Finding]]:
         pod, ports = pods.get(node.speaker), tests.get(node.name, [])
         if pod is None:
             # If gossip reports the node as "alive", a speaker runs there, although no pod is listed.
-            if node.state != "alive" and node.name in survey.cluster.nodes:
+            if node.state != "alive" and node.name in survey.cluster.read_part.nodes:
                 yield node.name, Finding("note", "has no speaker pod", grade="seen")
             continue
         moved = _explain_new_address(survey, node, pod, ports) if uses_pod_ips else None
@@ -259,7 +259,8 @@ def _explain_silent_speaker(survey: Survey, node: NodeLine, pod: ProgramPod) -> 
         symptom=Symptom.NODE_SILENT,
     )
     # Kubernetes marks all pods of a lost node as unready, so they look as if they were starting.
-    is_node_ready = node.name not in survey.cluster.nodes or survey.cluster.nodes[node.name].ready
+    nodes = survey.cluster.read_part.nodes
+    is_node_ready = node.name not in nodes or nodes[node.name].ready
     if _is_starting(survey, pod) and is_node_ready and not node.hung and survey.cluster.speaker_reports:
         text = AWAY_NOTE if node.away else "its speaker is starting or terminating"
         return Finding("note", text, grade="seen", symptom=Symptom.NODE_SILENT)

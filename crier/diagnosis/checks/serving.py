@@ -131,7 +131,7 @@ def other_hosts(survey: Survey) -> Iterator[Finding]:
     cluster = survey.cluster
     # The nodes' own addresses are left to the check `duplicates`.  `node_leases` are the Leases in which the
     # speakers publish their nodes' addresses and gateways.
-    node_addresses = find_node_addresses(cluster.nodes.values(), cluster.leases)
+    node_addresses = find_node_addresses(cluster.read_part.nodes.values(), cluster.leases)
     for address, host in find_other_hosts(cluster.leases, cluster.peers).items():
         pool = survey.pool_index.pool_containing(address)
         if pool is None or address in node_addresses or str(address) in cluster.services_by_vip:

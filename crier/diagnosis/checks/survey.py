@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 
 from crier.diagnosis.checks.vip.all_vips import judge_vips
 from crier.diagnosis.finding import Finding, make_subjects
@@ -16,6 +17,8 @@ from crier.diagnosis.lines import node_lines, pool_lines
 from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.observer import build_pool_index
 from crier.inspect.cluster import ClusterState
+from crier.inspect.unread import NotRead
+from crier.kube.model.pool import PoolIndex
 from crier.ops.containment import Failure, Failures
 from crier.ops.remedies import Remedy, kubectl, kubectl_edit_command
 
@@ -28,7 +31,7 @@ class Survey:
 
     def __init__(self, cluster: ClusterState) -> None:
         self.cluster = cluster
-        self.existing_nodes = {*cluster.nodes, *(speaker.node for speaker in cluster.speakers)}
+        self.existing_nodes = {*cluster.read_part.nodes, *(speaker.node for speaker in cluster.speakers)}
         """Gossip also remembers deleted nodes, whose addresses may be in use again."""
         self.gossip_tests = {
             (node, port.name): port
@@ -37,18 +40,21 @@ class Survey:
             if port.name in self.existing_nodes
         }
         """Each speaker's test of another speaker's gossip port, by the testing node and the tested node."""
-        self.pool_index = build_pool_index(cluster)
-        """Finds the IPAddressPool that contains an address."""
         self.vips_with_health = tuple(judge_vips(cluster))
         """For each VIP, its row in `crier status`, and its health: whether clients reach it, or why not."""
         self.vips = tuple(line for line, _ in self.vips_with_health)
-        self.nodes = node_lines(cluster, self.vips)
+        self.nodes = node_lines(cluster.read_part, self.vips)
         """A table row for each node, with what the speakers report.  `cluster.nodes` has the Node objects."""
-        self.pools = pool_lines(cluster)
+        self.pools = pool_lines(cluster.read_part)
         avoided = [document.avoided_pods for document in cluster.speaker_reports.values()]
         self.avoided_nodes = {node for each in avoided for node in each.nodes}
         self.avoiding_services = {service for each in avoided for service in each.services}
         """The dead nodes whose pods get no new connections from the speakers, and the pods' Services."""
+
+    @cached_property
+    def pool_index(self) -> PoolIndex:
+        """Finds the IPAddressPool that contains an address."""
+        return build_pool_index(self.cluster)
 
     def speaker_pod(self, node: str) -> str:
         """Return the name of the speaker's pod on a node; "" if it has none."""
@@ -85,13 +91,16 @@ class DeclaredCheck:
         findings: list[Finding] = []
         with boundary.contain():
             why = next(filter(None, map(survey.why_missing, self.needs)), "")
-            findings += [Finding("skipped", why)] if why else self.find(survey)
+            try:
+                findings += [Finding("skipped", why)] if why else self.find(survey)
+            except NotRead as problem:
+                findings.append(Finding("skipped", str(problem)))
         if boundary.failure:
             findings.append(describe_failure(boundary.failure))
         if self.ok_text and not findings:
             findings = [Finding("ok", self.ok_text)]
         named = (replace(finding, check=finding.check or self.name) for finding in findings)
-        return (adapt_commands(finding, survey.cluster) for finding in named)
+        return (adapt_commands(finding, survey.cluster.read_part) for finding in named)
 
 
 def describe_failure(failure: Failure) -> Finding:
@@ -111,6 +120,8 @@ def check(
     name: str, *, ok: str = "", needs: Sequence[str] = ()
 ) -> Callable[[Callable[[Survey], Iterable[Finding]]], DeclaredCheck]:
     """Declare a function of a module in `checks` as a check.
+
+    A check that uses a kind of objects that was not read is skipped from there on.
 
     Args:
         name: the check's name in `crier doctor`.

@@ -307,6 +307,18 @@ async def test_credentials_from_a_kubeconfig(monkeypatch: pytest.MonkeyPatch, tm
         api.close()
 
 
+def test_a_refused_token_is_read_again_at_once(tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("first")
+    (tmp_path / "ca.crt").write_bytes(authority_and_key()[0])
+    found = access.PodAccess(
+        {access.SERVICE_HOST: "fd00::1", access.SERVICE_PORT: "443"}, tmp_path, lambda: 0
+    )
+    assert not found.note_refusal()
+    (tmp_path / "token").write_text("second")
+    assert found.note_refusal()
+    assert found.credentials() == {"authorization": "Bearer second"}
+
+
 async def test_a_rotated_token_is_read_again(tmp_path: Path) -> None:
     """The kubelet replaces the pod's token file.  The client caches a token for `TOKEN_LIFETIME` seconds."""
     now = [1000.0]

@@ -66,6 +66,7 @@ def test_events_of_one_object_are_limited() -> None:
     assert sum(event is not None for event in sent) == BURST
     assert aggregator.offer(ABOUT, "Normal", "R", "later", REFILL + 1) is not None
     assert aggregator.offer(ABOUT, "Normal", "R", "much too soon", REFILL + 2) is None
+    assert aggregator.offer(ABOUT, "Warning", "R", "has a limit of its own", REFILL + 2) is not None
     other = Reference("v1", "Service", "default", "other", "uid-9")
     assert aggregator.offer(other, "Normal", "R", "x", 0.0) is not None
 

@@ -27,6 +27,7 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import HinderedServices
 from crier.kube.model.endpoints import EndpointSlice, has_usable_endpoint
 from crier.kube.model.states import ServiceStatus
+from crier.ops.text import short_list
 
 
 def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
@@ -36,8 +37,9 @@ def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
 
 def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
     """Yield the table row and the health of each VIP, sorted by address."""
+    cluster = cluster.read_part
     announcing, slices = _announcing_nodes(cluster.l2_statuses), group_by_service(cluster.slices)
-    has_slices = "endpointslices" not in cluster.read_errors and bool(cluster.slices)
+    has_slices = bool(cluster.slices)
     # An obstacle is the speakers' reason why no node may announce a Service.  Its real cause can be a pool,
     # advertisement or peer that Crier refuses as invalid (`refused`).
     obstacles = read_obstacles(cluster)
@@ -57,7 +59,11 @@ def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
         if entry := observed.node_entry:  # the VIP is a node's own address, which no speaker announces
             observed = replace(observed, node_entry_health=judge_node_entry(cluster, entry, services, slices))
         vip_health = judge_health(observed)
-        if vip_health.cause:
+        if vip_health.cause and cluster.failed_kinds and not observed.reports:
+            # No speaker has the VIP in layer 2, which one of the unknown objects may explain.
+            text = f"{short_list(cluster.failed_kinds)} could not be read"
+            vip_health = unhealthy("unknown", Finding("skipped", text))
+        elif vip_health.cause:
             vip_health = replace(vip_health, cause=adapt_commands(vip_health.cause, cluster))
         yield make_vip_line(observed, layer2_nodes, vip_health), vip_health
 
