@@ -39,8 +39,7 @@ GOSSIP: Final = {
     "indirectPing": "ping it for me",
     "SilentSpeaker": "its speaker is silent; check its node",
     "AwayNodeUnreachable": "its addresses get no answer",
-    "OwnershipQuery": "do you answer for the address?",
-    "OwnershipReply": "these are my addresses",
+    "OwnershipQuery": "please take the address",
     "Records": "who owns which address",
 }
 """The descriptions of the gossip messages of memberlist and of the speakers."""

@@ -129,7 +129,7 @@ class DataPlaneCore:
             self.takeover_wait,
             balances=settings.balance,
         )
-        self.peer_protocol = PeerProtocol(self.ownership, self.peers, rng)
+        self.peer_protocol = PeerProtocol(self.ownership, self.peers)
         # `rng` may cost a system call for each number, and the self-checks shuffle all VIPs.
         fast_rng = random.Random(rng.getrandbits(64))
         self.self_checks = SelfChecks(

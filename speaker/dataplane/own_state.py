@@ -80,7 +80,7 @@ class OwnState:
             ranks=self.ranks,
             bid=self.bid,
             vlans=vlans[: member_metadata.MAX_MACS],
-            abilities=int(self._list_abilities()),
+            abilities=member_metadata.ALWAYS_SET | self._list_abilities().value,
         )
 
     def _has_gossip_link(self, now: float) -> bool:
@@ -103,11 +103,9 @@ class OwnState:
 
     def _list_abilities(self) -> Ability:
         # Until its BPF program is ready, this node would reset the connections of other nodes.  It claims to
-        # lack kube-proxy, because all releases give such a node no new VIP.
+        # lack kube-proxy, because peers give such a node no new VIP.
         can_serve = self.kube_proxy.works and self.bpf_program.ready
-        # The feature flags that every speaker of this version has.
-        abilities = member_metadata.ABILITIES
-        abilities |= Ability.HAS_KUBE_PROXY if can_serve else Ability.LACKS_KUBE_PROXY
+        abilities = Ability.HAS_KUBE_PROXY if can_serve else Ability.LACKS_KUBE_PROXY
         if self.kube_proxy.has_failed:
             abilities |= Ability.KUBE_PROXY_FAILED
         if self.bpf_program.keeps:

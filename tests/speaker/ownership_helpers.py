@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import AnnounceTakeover, Effect, ReportEvent, ResolveVip, SendRecord
 from speaker.dataplane.ownership.record import NO_RECORD, Record
-from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.connectivity import Connectivity
@@ -18,8 +18,8 @@ VIP = "192.0.2.1"
 MAC = "02:00:00:00:00:99"
 OTHER_HOST, SPEAKER_B, UNKNOWN_SENDER = Sender(MAC), Sender(MAC, "b"), Sender(MAC, certain=False)
 SENDERS = (OTHER_HOST, SPEAKER_B, UNKNOWN_SENDER)
-OLDER_RELEASE = ABILITIES & ~Ability.KEEPS_RECORDS
-"""The abilities of speakers that keep no records, but reply to ownership queries."""
+CRIER, METALLB = Ability(0), None
+"""The abilities of a peer: Crier's may have some, and MetalLB's speaker sends no metadata."""
 
 
 def desired_state(
@@ -43,8 +43,9 @@ def apply_state(ownership: Ownership, state: DesiredState, now: float) -> list[E
 
 
 def set_reachable(ownership, reachable, now, unable=None, away=None, speakers=None, unheard=frozenset()):
-    """Tell `Ownership` which speakers run.  `speakers`: their abilities; by default all of them."""
-    speakers = dict.fromkeys(reachable, ABILITIES) if speakers is None else speakers
+    """Tell `Ownership` which speakers run.  `speakers`: their abilities; by default all are `CRIER`."""
+    speakers = dict.fromkeys(reachable, CRIER) if speakers is None else speakers
+    speakers = {name: abilities for name, abilities in speakers.items() if abilities is not METALLB}
     running = frozenset({*reachable, ownership.me})
     able = {each: {name for name in running if each in speakers.get(name, Ability(0))} for each in Ability}
     view = PeerView(
@@ -54,7 +55,7 @@ def set_reachable(ownership, reachable, now, unable=None, away=None, speakers=No
         able[Ability.LACKS_KUBE_PROXY] if able[Ability.HAS_KUBE_PROXY] else set(),
         frozenset(unheard),
         away_macs=away or {},
-        abilities=speakers,
+        crier_speakers=frozenset(speakers),
         connectivity=Connectivity.count({*speakers, ownership.me}, running.union(away or ())),
     )
     return ownership.update_members(view, now)
@@ -67,7 +68,7 @@ def joined_speaker(
     now: float = 0.0,
     policy: ConflictPolicy = ConflictPolicy.DEFEND,
     tiers: tuple[int, ...] = (),
-    abilities: Ability = ABILITIES,
+    abilities: Ability | None = CRIER,
 ) -> Ownership:
     """Return `Ownership` of a speaker that has joined the others and has a desired state.
 

@@ -1,7 +1,7 @@
 """Decides whether this speaker responds to ARP and NDP for one VIP.  Changes nothing, and does no I/O.
 
 After each event that concerns the VIP, `machine.py` calls `collect_facts` and then `decide`, and acts on the
-result.  The rules assume that all speakers keep records; `legacy_speakers.py` adapts them to MetalLB's.
+result.  The rules assume that all speakers keep records; `metallb_speakers.py` adapts them to MetalLB's.
 
 The VIP's *record*, which the speakers share by gossip, names its *owner*, the node that gets the packets, and
 its *responder*, the speaker that replies to ARP.  The highest version wins.  The *candidates* are the nodes
@@ -44,7 +44,6 @@ from speaker.dataplane.ownership.state import (
     Responding,
     Trigger,
     VipState,
-    Waiting,
 )
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.ipc.connectivity import Side
@@ -102,8 +101,8 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
     why: str
     until: float = NEVER
     """When the decision expires, even if nothing happens."""
-    queried: frozenset[str] = frozenset()
-    """The peers that are asked by gossip whether they respond for the VIP.  In a handover, the successor."""
+    successor: str | None = None
+    """In a handover, the peer that is asked by gossip to respond for the VIP."""
 
 
 class Facts(msgspec.Struct, kw_only=True, gc=False):
@@ -285,7 +284,7 @@ def _decide_while_responding(facts: Facts, why: str) -> Decision:
         return Decision(Result.HAND_OVER, facts.desired_node, why)
     if facts.successor is None:
         return Decision(Result.RELEASE, facts.desired_node, why)  # no peer could confirm a handover
-    return Decision(Result.HAND_OVER, facts.desired_node, why, queried=frozenset({facts.successor}))
+    return Decision(Result.HAND_OVER, facts.desired_node, why, successor=facts.successor)
 
 
 def _resolve_split_brain(vip: VipState, facts: Facts, now: float) -> Decision:
@@ -425,7 +424,7 @@ def _add_turn(facts: Facts, context: Context, vip: VipState) -> None:
     elif facts.elected_speaker is None and facts.desired_node_is_on_lan:
         is_ready = facts.has_joined and facts.can_send and not facts.is_stopping
         is_recorded = facts.desired_node == facts.record.node
-        facts.may_stand_in = is_ready and is_recorded and isinstance(vip.phase, Idle | Waiting)
+        facts.may_stand_in = is_ready and is_recorded and isinstance(vip.phase, Idle)
         facts.turn = election.count_speakers_after(facts.record.node)
 
 

@@ -47,7 +47,6 @@ from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME, NodeHistory
 from speaker.dataplane.ownership.provisional import ProvisionalTakeovers
 from speaker.dataplane.ownership.state import Responding, VipState
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
-from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.availability import Serving
 from speaker.ipc.connectivity import Connectivity, Side, find_majority
@@ -138,8 +137,7 @@ def _compare_views(me: str, before: PeerView, peers: PeerView) -> MembershipChan
         hiccup_over=before.in_hiccup - peers.in_hiccup - reached,
         doubts_changed={doubt.name for doubt in {*before.doubts} ^ {*peers.doubts}},
         test_results_changed=peers.list_changed_test_results(before),
-        # `abilities` has a key for each speaker that gossip knows, alive or dead.
-        forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else frozenset(),
+        forgotten=before.crier_speakers - peers.crier_speakers if may_take_more else frozenset(),
     )
 
 
@@ -243,12 +241,11 @@ class OwnerElection:
 
     def count_side(self, rival: str | None, interfaces: Interfaces, now: float) -> Connectivity:
         """Count the speakers on this side, and on both sides, of the partition that has cut `rival` off."""
-        known_speakers = self.peers.abilities.keys()
-        return self.history.count_side(known_speakers, rival, interfaces, now)
+        return self.history.count_side(self.peers.crier_speakers, rival, interfaces, now)
 
-    def has_ability(self, speaker: str, ability: Ability) -> bool:
-        """Return whether a speaker advertises a feature flag by gossip.  Older versions lack some flags."""
-        return ability in self.peers.abilities.get(speaker, Ability(0))
+    def is_metallb(self, speaker: str) -> bool:
+        """Return whether a speaker is not known to be Crier's.  It keeps no records, and ignores queries."""
+        return speaker not in self.peers.crier_speakers
 
     def was_missing_recently(self, node: str, now: float, interfaces: Interfaces = None) -> bool:
         """Return whether a node was missing on these interfaces until a moment ago, or still is."""

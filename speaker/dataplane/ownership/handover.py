@@ -2,15 +2,15 @@
 
 For example, 192.0.2.10 must move from node-1 to node-2, its *successor*.  node-1 goes on responding to ARP,
 and sends node-2 *ownership queries* by gossip: "do you respond for 192.0.2.10?"  node-2 takes that as an
-offer, starts to respond, and says so.  Only then does node-1 stop.
+offer, starts to respond, and says so in its record.  Only then does node-1 stop.
 
 node-1 repeats its query with exponential backoff, and normally without a timeout.  If the API server fails
 during the change, node-2 may not know for a long time that it should get the VIP.
 
-There is a timeout if node-1's speaker is about to exit, or if node-2 runs a speaker that never replies to
-queries, such as MetalLB's.  Gratuitous ARP from such a successor ends the handover earlier.  That frame may
-have come before gossip knew of node-2, so node-1 also sends one ARP request.  A forged frame does little
-harm, because node-1 would have stopped within `RETURN_TIMEOUT` anyway.
+There is a timeout if node-1's speaker is about to exit, or if node-2 runs MetalLB, which never confirms.
+Gratuitous ARP from such a successor ends the handover earlier.  That frame may have come before gossip knew
+of node-2, so node-1 also sends one ARP request.  A forged frame does little harm, because node-1 would have
+stopped within `RETURN_TIMEOUT` anyway.
 """
 
 from __future__ import annotations
@@ -47,9 +47,8 @@ MIN_QUERY_INTERVAL: Final = 0.02
 
 @dataclass(slots=True)
 class PendingQueries:
-    """The ownership queries about one VIP that wait for replies from `speakers`."""
+    """The ownership queries about one VIP that wait for the successor's record."""
 
-    speakers: frozenset[str]
     until: float
     """When this speaker gives up."""
     sent: int = 0

@@ -37,7 +37,7 @@ class Record(msgspec.Struct, frozen=True, order=True, gc=False):
     """The responder: the owner's own speaker, or its stand-in; "" if there is none."""
     was_alone: bool = False
     """True if the responder lost all its peers while it responded.  It was probably cut off then, so it
-    usually loses against another owner.  Earlier releases drop this mark.
+    usually loses against another owner.
     """
 
     def next_without_owner(self) -> Record:

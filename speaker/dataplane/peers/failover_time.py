@@ -77,7 +77,7 @@ class FailoverTimes:
 
 
 def _read_setting(member: Node) -> float:
-    """Return the `--failover-time` of a member.  Earlier releases and MetalLB publish none."""
+    """Return the `--failover-time` of a member.  MetalLB publishes none."""
     # 0 in the metadata means the default.
     seconds = member_metadata.decode_or_default(member.meta).failover_ms / 1000 or DEFAULT_FAILOVER_TIME
     return min(max(seconds, MIN_FAILOVER_TIME), MAX_FAILOVER_TIME)

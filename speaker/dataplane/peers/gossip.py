@@ -30,7 +30,7 @@ from memberlist import (
     Timeout,
     open_member,
 )
-from speaker.dataplane.peers.metadata import Ability, find_abilities
+from speaker.dataplane.peers.metadata import is_crier
 from speaker.dataplane.peers.new_port import NewPortTest
 from speaker.ipc.messages import Seeds
 
@@ -120,7 +120,7 @@ class _GossipDelegate(Delegate):
 
     def decrypts_all_forms(self, node: Node) -> bool:
         """Return whether a member accepts both keys that MetalLB's versions derive from one Secret."""
-        return Ability.ALL_KEY_FORMS in find_abilities(node.meta)
+        return is_crier(node.meta)
 
 
 class Gossip:

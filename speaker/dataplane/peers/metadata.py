@@ -4,7 +4,6 @@ MetalLB's speakers send no metadata, and ignore Crier's.  The decoder treats its
 
 A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.  *ARP
 pings* are requests for a node's own address, which show whether its kernel runs while its speaker is down.
-An *ownership query* asks a peer whether it responds for a VIP.
 """
 
 from __future__ import annotations
@@ -29,9 +28,7 @@ MAX_SIZE: Final = 512
 # The largest number of items in each list of `MemberMetadata`.
 MAX_MACS: Final = 16
 MAX_UNABLE: Final = 64
-MAX_AWAY_NODES: Final = 16
 MAX_RANKS: Final = 32
-MAX_PASSED_OVER: Final = 32
 MAX_FAULTY_NETWORKS: Final = 4
 MAX_MISSING: Final = 32
 
@@ -46,24 +43,8 @@ _Address: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=16)]
 
 
 class Ability(enum.IntFlag):
-    """The feature flags that a speaker advertises, because speakers of several versions can run at the same
-    time.
+    """What a speaker's node can do at present."""
 
-    Add a flag for each new message that needs a reply, and for each rule that only holds if all speakers know
-    it.  Test for the ability, never for the version.
-    """
-
-    HANDS_OVER = 1
-    """It replies to ownership queries (`ownership.messages`)."""
-    STANDS_IN = 2
-    """It stands in, with proxy ARP, for a speaker that is down while its node works."""
-    ALL_KEY_FORMS = 4
-    """It accepts both gossip keys that MetalLB's versions derive from one Secret."""
-    # Never set 8 and 32.  Earlier releases would then send lists of connections, which this one cannot read.
-    READS_NODE_FACTS = 16
-    """It reads other nodes' addresses and subnets from Leases, and not from annotations."""
-    KEEPS_RECORDS = 64
-    """It shares versioned records of which node owns each VIP (`ownership.record`)."""
     KEEPS_CONNECTIONS = 128
     """Its BPF program does connection persistence: it tells other nodes whether it has a connection."""
     BALANCES = 256
@@ -71,28 +52,13 @@ class Ability(enum.IntFlag):
     HAS_KUBE_PROXY = 512
     """Its node's kube-proxy works, and has written its rules."""
     LACKS_KUBE_PROXY = 1024
-    """Its kube-proxy does not work, or its BPF program is not ready yet.  Earlier releases set neither
-    flag.
-    """
+    """Its kube-proxy does not work, or its BPF program is not ready yet."""
     KUBE_PROXY_FAILED = 2048
     """`LACKS_KUBE_PROXY` is the result of several tests, and no short interruption."""
-    OBEYS_VERDICTS = 4096
-    """Its election obeys what peers have found out about a VIP (`ownership.verdicts`)."""
 
 
-ABILITIES: Final = (
-    Ability.HANDS_OVER
-    | Ability.STANDS_IN
-    | Ability.ALL_KEY_FORMS
-    | Ability.READS_NODE_FACTS
-    | Ability.KEEPS_RECORDS
-    | Ability.OBEYS_VERDICTS
-)
-"""The abilities that every speaker of this version has.  `own_state.py` adds the flags about kube-proxy and
-the BPF program, which depend on the node's present state.
-"""
-IMPLIED_ABILITIES: Final = Ability.HANDS_OVER | Ability.STANDS_IN
-"""The abilities of speakers that are older than the field `MemberMetadata.abilities`."""
+ALWAYS_SET: Final = 1 | 2 | 4 | 16 | 64 | 4096
+"""Only for a rolling update from bb3150c, which takes a speaker without these bits for an older build."""
 
 
 class BadMetadata(Exception):
@@ -124,8 +90,8 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     """For each of `macs`, an IP address of that interface, for pings."""
     stopping: bool = False
     """True if the speaker is about to stop, but its node keeps its VIPs.  Then a peer must stand in."""
-    away_nodes: Annotated[tuple[AwayNode, ...], msgspec.Meta(max_length=MAX_AWAY_NODES)] = ()
-    """Only earlier releases send this.  Each change would make every speaker notify all its peers."""
+    reserved_1: tuple[()] = ()
+    """Keeps the positions of the later fields."""
     ranks: Annotated[tuple[tuple[_Uint32, _Rank], ...], msgspec.Meta(max_length=MAX_RANKS)] = ()
     """Without Kubernetes: for each VIP whose health check has succeeded here, a hash of the VIP and this
     machine's rank.  The machine with the lowest rank owns the VIP.
@@ -134,12 +100,9 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     """True if the speaker obeys the annotation `crier.dev/node`, in which the controller names a VIP's node.
     If one speaker does not, all must elect owners as MetalLB does.
     """
-    passed_over: Annotated[tuple[_Uint32, ...], msgspec.Meta(max_length=MAX_PASSED_OVER)] = ()
-    """Unused; it only keeps its position on the wire.  Earlier releases list the nodes from which they have
-    taken VIPs over.
-    """
-    abilities: _Uint32 = int(IMPLIED_ABILITIES)
-    """The speaker's abilities, a combination of `Ability`.  Use `find_abilities` to read them."""
+    reserved_2: tuple[()] = ()
+    abilities: _Uint32 = 0
+    """A combination of `Ability`."""
     unheard: Annotated[
         tuple[_Uint32, ...],
         msgspec.Meta(max_length=MAX_FAULTY_NETWORKS),
@@ -187,11 +150,6 @@ def encode(metadata: MemberMetadata) -> bytes:
 def is_crier(data: bytes | None) -> bool:
     """Return whether one of Crier's speakers sent this metadata."""
     return data is not None and data.startswith(_MAGIC)
-
-
-def find_abilities(data: bytes | None) -> Ability:
-    """Return the abilities of the speaker that sent this metadata.  Other programs have none."""
-    return Ability(decode_or_default(data).abilities if is_crier(data) else 0)
 
 
 def decode(data: bytes | None) -> MemberMetadata:

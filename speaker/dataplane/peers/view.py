@@ -35,7 +35,6 @@ from speaker.ipc.availability import ALL_BUT, Availability, to_node_network_pair
 from speaker.ipc.connectivity import Connectivity
 
 _INDEXED_ABILITIES: Final = (
-    Ability.KEEPS_RECORDS,
     Ability.KEEPS_CONNECTIONS,
     Ability.HAS_KUBE_PROXY,
     Ability.LACKS_KUBE_PROXY,
@@ -61,8 +60,8 @@ class PeerView(Availability):
 
     away_macs: Mapping[str, Mapping[str, bytes]] = field(default_factory=dict)
     """For each node that is away: the interfaces of this node that reach it, and its MAC address there."""
-    abilities: Mapping[str, Ability] = field(default_factory=dict)
-    """The abilities of all of Crier's speakers that gossip knows, including those that failed recently."""
+    crier_speakers: frozenset[str] = frozenset()
+    """All of Crier's speakers that gossip knows, including those that failed recently."""
     record_keepers: AbstractSet[str] = frozenset()
     """The peers that must be told each VIP's new owner, even if they hang or are cut off at the moment."""
     with_persistence: AbstractSet[str] = frozenset()
@@ -73,7 +72,7 @@ class PeerView(Availability):
     macs: Mapping[str, MemberMacs] = field(default_factory=dict)
     """The MAC addresses of the other nodes.  It is the same object until one of them changes."""
     connectivity: Connectivity = field(default_factory=Connectivity)
-    """How many of the speakers in `abilities` this speaker reaches.  It says whether this node is cut off."""
+    """How many of the `crier_speakers` this speaker reaches.  It says whether this node is cut off."""
     is_alone: bool = False
     """True if gossip reaches no other speaker.  `reachable` shows that only after the first pings."""
     in_hiccup: AbstractSet[str] = frozenset()
@@ -135,7 +134,8 @@ class Peers:
         """Members that are dead or have left.  Gossip removes them without an event."""
         self._members: dict[str, Node] = {}
         self._macs: dict[str, MemberMacs] = {}
-        self._abilities: dict[str, Ability] = {}
+        self._crier_speakers: dict[str, bool] = {}
+        """For each of Crier's speakers, whether it needs records: it has not left on purpose."""
         self._speakers_by_ability: dict[Ability, set[str]] = {
             ability: set() for ability in _INDEXED_ABILITIES
         }
@@ -158,7 +158,8 @@ class Peers:
 
     def set_own_metadata(self, metadata: MemberMetadata) -> None:
         """Store the metadata of this speaker, which gossip gets later."""
-        self._store(self._me, metadata, Ability(metadata.abilities))
+        self._store(self._me, metadata)
+        self._crier_speakers[self._me] = False
         self.is_outdated = True
 
     def handle_away_reports(self, away: Iterable[tuple[str, Target]], now: float) -> None:
@@ -274,29 +275,29 @@ class Peers:
         else:
             self._gone.discard(name)
         if node is None:
-            self._store(name, MemberMetadata(), None)
+            self._store(name, MemberMetadata())
+            self._crier_speakers.pop(name, None)
             self.away_nodes.forget(name)
             return None
         metadata, has_left = member_metadata.decode_or_default(node.meta), node.state is State.LEFT
-        abilities = Ability(metadata.abilities) if member_metadata.is_crier(node.meta) else None
-        self._store(name, metadata, abilities)
-        if has_left:  # it needs no records, unlike a speaker that hangs or is cut off
-            self._speakers_by_ability[Ability.KEEPS_RECORDS].discard(name)
+        self._store(name, metadata)
+        set_or_remove(
+            self._crier_speakers, name, not has_left if member_metadata.is_crier(node.meta) else None
+        )
         # The MAC addresses of dead members stay.  A returning member sends gratuitous ARP before gossip
         # reports its return, and the last frames of a leaving member arrive after gossip has reported that it
         # left.
         self._macs[name] = MemberMacs(name, node.address, metadata.macs, has_left)
         return node
 
-    def _store(self, name: str, metadata: MemberMetadata, abilities: Ability | None) -> None:
-        """Index a member's metadata.  `abilities` is None for other programs and for forgotten members."""
-        set_or_remove(self._abilities, name, abilities)
+    def _store(self, name: str, metadata: MemberMetadata) -> None:
+        """Index a member's metadata, which is empty for other programs and for forgotten members."""
         set_or_remove(self._failed_networks, name, frozenset(metadata.unable) or None)
         set_or_remove(self._networks_losing_replies, name, metadata.unheard or None)
         set_or_remove(self._cut_off_networks, name, metadata.cut_off or None)
         set_or_remove(self._networks_without_interface, name, metadata.missing or None)
         for ability, names in self._speakers_by_ability.items():
-            if abilities is not None and ability in abilities:
+            if ability & metadata.abilities:
                 names.add(name)
             else:
                 names.discard(name)
@@ -351,7 +352,7 @@ class Peers:
         unable = dict(self._failed_networks)
         if self.own_link_hiccups:  # `^` also suits a list that `ALL_BUT` inverts
             unable[self._me] = unable.get(self._me, frozenset()) ^ self.own_link_hiccups
-        connectivity = Connectivity.count(self._abilities.keys() | {self._me}, running.union(away))
+        connectivity = Connectivity.count(self._crier_speakers.keys() | {self._me}, running.union(away))
         if connectivity.reached < self.quorum or self.is_disabled:
             # The majority takes this node's VIPs over.  If this speaker kept responding, that would be a
             # split brain.  `ALL_BUT` alone in the set means that no interface works in any network.
@@ -368,8 +369,8 @@ class Peers:
             cut_off=to_node_network_pairs(self._cut_off_networks.items()),
             missing=to_node_network_pairs(self._networks_without_interface.items()),
             away_macs=away,
-            abilities=dict(self._abilities),
-            record_keepers=self._speakers_by_ability[Ability.KEEPS_RECORDS] - {self._me},
+            crier_speakers=frozenset(self._crier_speakers),
+            record_keepers={name for name, needs_records in self._crier_speakers.items() if needs_records},
             with_persistence=frozenset(self._speakers_by_ability[Ability.KEEPS_CONNECTIONS]),
             leaving=self.leaving,
             members=dict(self._members),

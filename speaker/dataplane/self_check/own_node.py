@@ -45,8 +45,7 @@ class OwnNodeTests:
 
     @property
     def faulty_networks(self) -> tuple[int, ...]:
-        """The IDs of the networks on which either test has found a fault.  Older speakers read only these,
-        and not `cut_off_networks`."""
+        """The IDs of the networks on which either test has found a fault."""
         network_ids = dict.fromkeys((*self.cut_off_networks, *self._lost_replies_test.network_ids))
         return tuple(network_ids)[:MAX_FAULTY_NETWORKS]
 

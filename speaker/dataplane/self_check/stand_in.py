@@ -18,7 +18,7 @@ from speaker.dataplane.ownership.timers import NEVER
 from speaker.dataplane.self_check.monitor import VipMonitor
 
 OBJECTION_TIME: Final = 3.0
-"""Seconds in which the stand-in can object.  If it does not, as in earlier releases, the VIPs move."""
+"""Seconds in which the stand-in can object.  If it does not, the VIPs move."""
 
 
 class StandInTest:

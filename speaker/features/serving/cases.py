@@ -269,9 +269,8 @@ class Cases:
 
 
 def _list_rings(plan: L2Plan, speakers: Iterable[MemberStatus]) -> list[list[str]]:
-    """Return for each group of VIPs the speakers that test them; none while an older speaker runs."""
-    running = [each for each in speakers if each.reachable]
-    names = sorted(each.name for each in running) if all(each.obeys_verdicts for each in running) else []
+    """Return for each group of VIPs the speakers that test them."""
+    names = sorted(each.name for each in speakers if each.reachable)
     # The nodes that may own a group's VIPs are on their LAN.  If they are too few, any speaker may try.
     on_lans = (frozenset().union(*group.tiers) for group in plan.grouped.groups)
     return [sorted(lan.intersection(names)) if len(lan) > TESTERS else names for lan in on_lans]

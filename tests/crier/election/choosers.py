@@ -66,9 +66,7 @@ class Speaker:
         view = builders.view([web], [pods], self.nodes.values(), configuration)
         self.plan = plan(view, name, ServiceOptions())
         members = tuple(
-            MemberStatus(
-                each, "", 0, "alive", each != dead, obeys_verdicts=True, doubt=facts.node_doubts.get(each, "")
-            )
+            MemberStatus(each, "", 0, "alive", each != dead, doubt=facts.node_doubts.get(each, ""))
             for each in NODES
         )
         self.dataplane = DataPlaneState(Hello(PROTOCOL, name, 0, True, 1))

@@ -41,9 +41,7 @@ pytestmark = on_virtual_clock
 
 ADDRESS, MAC = bytes([192, 0, 2, 102]), b"node-b"
 """Those of node b, which it publishes in its gossip metadata `META`."""
-META = metadata.encode(
-    metadata.MemberMetadata(macs=(MAC,), addresses=(ADDRESS,), abilities=int(metadata.ABILITIES))
-)
+META = metadata.encode(metadata.MemberMetadata(macs=(MAC,), addresses=(ADDRESS,)))
 
 
 class FakeGossip:

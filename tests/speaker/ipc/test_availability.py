@@ -16,7 +16,7 @@ import pytest
 from memberlist import Node, State
 from speaker.controlplane.l2.own_faults import list_own_faults
 from speaker.dataplane.peers import metadata as member_metadata
-from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
+from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.dataplane.peers.view import Peers, PeerView
 from speaker.dataplane.reports.members import MemberReport
 from speaker.ipc.availability import Serving
@@ -25,19 +25,17 @@ from speaker.ipc.messages import GroupedVip, GroupedVips, Members, NodeGroup
 from tests.crier.election.owners import name_owner
 from tests.speaker.controlplane.dataplane_states import hello_of
 
-_HEALTHY: Final = {"abilities": int(ABILITIES | Ability.HAS_KUBE_PROXY)}
+_HEALTHY: Final = {"abilities": int(Ability.HAS_KUBE_PROXY)}
 TEST_RESULTS: Final[dict[Serving, dict[str, Any]]] = {
     Serving.YES: _HEALTHY,
-    Serving.UNCONFIRMED: {"abilities": int(ABILITIES | Ability.LACKS_KUBE_PROXY)},
-    Serving.NO_KUBE_PROXY: {
-        "abilities": int(ABILITIES | Ability.LACKS_KUBE_PROXY | Ability.KUBE_PROXY_FAILED)
-    },
+    Serving.UNCONFIRMED: {"abilities": int(Ability.LACKS_KUBE_PROXY)},
+    Serving.NO_KUBE_PROXY: {"abilities": int(Ability.LACKS_KUBE_PROXY | Ability.KUBE_PROXY_FAILED)},
     Serving.INTERFACE_DOWN: {**_HEALTHY, "unable": (0,)},
     Serving.INTERFACE_MISSING: {**_HEALTHY, "missing": (0,)},
     Serving.UNHEARD: {**_HEALTHY, "unheard": (0,)},
     Serving.CUT_OFF: {**_HEALTHY, "unheard": (0,), "cut_off": (0,)},
 }
-"""The gossip metadata for each state.  `ABILITIES` are this version's features; tuples list network IDs."""
+"""The gossip metadata for each state.  Tuples list network IDs."""
 FAULTS = [serving for serving in TEST_RESULTS if serving.can_serve is False]
 
 

@@ -19,7 +19,6 @@ import msgspec
 from speaker.dataplane.ownership import effects as do
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.record import Record
-from speaker.dataplane.peers.metadata import ABILITIES
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.connectivity import Connectivity
@@ -91,14 +90,6 @@ class OwnershipQuery(Input, frozen=True):
     """gets a question from {0}"""
 
     sender: str
-    wants_to_start: bool
-
-
-class Reply(Input, frozen=True):
-    """gets the reply {1} from {0}"""
-
-    sender: str
-    answers: bool
 
 
 class Frame(Input, frozen=True):
@@ -159,11 +150,6 @@ class Processes:
             before.name, dict(before.seen), before.responds_with, before.placed, before.is_stopping
         )
         sent, effects = set(), self._feed(ownership, process, event, now)
-        if isinstance(event, OwnershipQuery):
-            answered, effects = ownership.handle_query(
-                [VIP], event.sender, now, wants_to_start=event.wants_to_start
-            )
-            sent = set() if answered is None else {(event.sender, Reply(process.name, bool(answered)))}
         if now >= ownership.frame_count_due_at:  # the hosts of each side send frames all the time
             ownership.handle_frame_count(int(now * TICKS), now)
         for effect in effects:
@@ -200,8 +186,8 @@ class Processes:
                 return ownership.tick(now)
             case ReceivedRecord(sender, record, _, by_push_pull):
                 return ownership.handle_records([(VIP, record)], now, None if by_push_pull else sender)
-            case Reply(sender, answers):
-                return ownership.handle_reply([VIP], sender, now, responds=answers)
+            case OwnershipQuery(sender):
+                return ownership.handle_query([VIP], sender, now)
             case Frame(sender):
                 return ownership.handle_frame(VIP, Sender(sender, sender), now)
         return []
@@ -215,7 +201,7 @@ class Processes:
             running,
             away=frozenset(away),
             away_macs=away,
-            abilities=dict.fromkeys(self._names, ABILITIES),
+            crier_speakers=frozenset(self._names),
             connectivity=Connectivity(len(running) + len(away), len(self._names)),
         )
 
@@ -234,8 +220,8 @@ class Processes:
                 record = ownership.record(VIP)
                 told = ReceivedRecord(me, record, record.node in ownership.peers.away)
                 yield from ((other, told) for other in process.seen if speaker in (None, other))
-            case do.QuerySuccessor(_, speaker) | do.QueryPredecessor(_, speaker):
-                yield speaker, OwnershipQuery(me, isinstance(effect, do.QueryPredecessor))
+            case do.QuerySuccessor(_, speaker):
+                yield speaker, OwnershipQuery(me)
 
     def _keep(self, ownership: Ownership, process: Process) -> Process:
         key = (_freeze(ownership), tuple(process.seen.values()), process.responds_with)

@@ -90,10 +90,10 @@ def test_the_search_finds_a_mistake_in_the_table(monkeypatch, phase, result, act
     row = ROWS[phase, result]
     rest = tuple(each for each in row.actions if each is not action)
     monkeypatch.setitem(ROWS, (phase, result), row._replace(actions=rest))
-    with pytest.raises(BrokenPromise, match=f"\n= .*{words}") as found:
+    with pytest.raises(BrokenPromise, match=f"(^|\n= .*){words}") as found:
         explore(Bounds(3, 2))
     # `explore` also wraps a crash of the speaker's code in `BrokenPromise`.  That does not count.
-    assert isinstance(found.value.__cause__, BrokenPromise), "and no exception of the product"
+    assert isinstance(found.value.__cause__ or found.value, BrokenPromise), "and no exception of the product"
 
 
 def list_events(problem: BrokenPromise) -> list[str]:

@@ -20,13 +20,12 @@ from speaker.dataplane.ownership.effects import (
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.peers import metadata as member_metadata
-from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
+from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import Peers
 from speaker.ipc.messages import Vip
-from tests.speaker.ownership_helpers import VIP, actions, events, set_reachable
+from tests.speaker.ownership_helpers import CRIER, VIP, actions, events, set_reachable
 
-METALLB = Ability(0)
 STARTS, STOPS = StartResponding(VIP, None), StopResponding(VIP)
 STANDS_IN = StartResponding(VIP, None, "a")
 
@@ -39,9 +38,11 @@ def vip_entry(order: str, **fields: Any) -> Vip:
 class Node:
     """One of the speakers a to d, long after all have started.  `others`: the abilities of the other ones."""
 
-    def __init__(self, me: str, others: Ability = ABILITIES, *, joined: bool = True, **options: Any) -> None:
+    def __init__(
+        self, me: str, others: Ability | None = CRIER, *, joined: bool = True, **options: Any
+    ) -> None:
         self.ownership, self.now = Ownership(me, has_gossip=True, **options), 0.0
-        self.speakers = {name: ABILITIES if name == me else others for name in "abcd"}
+        self.speakers = {name: CRIER if name == me else others for name in "abcd"}
         self.set_reachable("abcd")
         self.ownership.apply_changes({}, 0.0)
         if joined:
@@ -61,14 +62,8 @@ class Node:
             [(VIP, Record(self.record.version + 1, node, speaker))], self.now, sender
         )
 
-    def receive_query(self, speaker: str, *, wants_to_start: bool = False) -> tuple[bool, list[Effect]]:
-        answered, effects = self.ownership.handle_query(
-            [VIP], speaker, self.now, wants_to_start=wants_to_start
-        )
-        return bool(answered), effects
-
-    def receive_reply(self, speaker: str, *, responds: bool) -> list[Effect]:
-        return self.ownership.handle_reply([VIP], speaker, self.now, responds=responds)
+    def receive_query(self, speaker: str) -> list[Effect]:
+        return self.ownership.handle_query([VIP], speaker, self.now)
 
     def receive_arp(self, sender: Sender, *, probing: bool = False) -> list[Effect]:
         return self.ownership.handle_frame(VIP, sender, self.now, probing=probing)
@@ -97,7 +92,7 @@ class Node:
         return self.record.node, self.record.speaker
 
 
-def settled_speaker(me: str, order: str = "abcd", others: Ability = ABILITIES, **options: Any) -> Node:
+def settled_speaker(me: str, order: str = "abcd", others: Ability | None = CRIER, **options: Any) -> Node:
     """Return a speaker that has known for some time that node a has the VIP."""
     node = Node(me, others, **options)
     node.receive_record("a", "a")
@@ -115,7 +110,7 @@ def stand_in(order: str = "abcd") -> Node:
     return node
 
 
-def handing_over(others: Ability = ABILITIES) -> Node:
+def handing_over(others: Ability | None = CRIER) -> Node:
     """Return speaker a, which has just asked b to take the VIP."""
     node = settled_speaker("a", others=others)
     assert actions(node.set_candidates("bacd")) == handover_to("b")
@@ -134,7 +129,7 @@ class GossipMembers(dict):
     """Stands for gossip's table of members."""
 
     def add(self, name, state=State.ALIVE, **metadata):
-        meta = member_metadata.encode(MemberMetadata(**{"abilities": int(ABILITIES), **metadata}))
+        meta = member_metadata.encode(MemberMetadata(**metadata))
         # The fields: name, address, port, state, reachable, incarnation, metadata, time of the change.
         self[name] = Member(name, "192.0.2.1", 7946, state, state is State.ALIVE, 1, meta, 0.0)
 

@@ -3,7 +3,7 @@
 `joined_speaker(me, *candidates, others=...)` returns the `Ownership` of a speaker with one VIP, which goes to
 the first running candidate; with `tiers=(2,)` it does not move back.  `others` are the peers that gossip
 reaches at first, and `set_reachable` changes them.  Its `speakers` maps Crier's peers to their protocol
-features (`ABILITIES`); any other peer runs MetalLB.  A *record* is the gossip that names a VIP's owner:
+features (`CRIER`); any other peer runs MetalLB.  A *record* is the gossip that names a VIP's owner:
 `receive_record_from` delivers a peer's claim, and the effect `SendRecord` sends the record to a peer.  Calls
 take the time, and return effects; `actions` leaves out events, gossip and the gratuitous ARP of a takeover.
 
@@ -22,10 +22,10 @@ from speaker.dataplane.l2.gratuitous import DEFEND_INTERVAL, Series
 from speaker.dataplane.ownership.conflicts import DEFEND_DELAY
 from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.effects import RepeatGratuitous, SendRecord
-from speaker.dataplane.peers.metadata import ABILITIES
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
 from tests.speaker.ownership_helpers import (
+    CRIER,
     MAC,
     OTHER_HOST,
     SENDERS,
@@ -108,7 +108,7 @@ def test_gossip_that_arrives_just_after_the_announcement_prevents_the_defence() 
 @pytest.mark.parametrize("b_is", ["the former owner", "a speaker of MetalLB"])
 def test_the_owner_announces_again_when_a_competitor_returns(b_is: str) -> None:
     if b_is == "the former owner":
-        ownership, speakers = joined_speaker("a", "a", "b", others="b", tiers=(2,)), {"b": ABILITIES}
+        ownership, speakers = joined_speaker("a", "a", "b", others="b", tiers=(2,)), {"b": CRIER}
         receive_record_from(ownership, "b", 0.0)
         set_reachable(ownership, set(), 0.5)
     else:

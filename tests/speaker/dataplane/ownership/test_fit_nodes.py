@@ -21,7 +21,7 @@ import pytest
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, QuerySuccessor, SendRecord
 from speaker.dataplane.ownership.record import Record
-from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.self_check.lost_replies import SUSPICION_TIMEOUT, LostRepliesTest
@@ -53,11 +53,10 @@ class Cluster:
         before = self.ownerships
         self.ownerships = {name: before.get(name) or Ownership(name, has_gossip=True) for name in running}
         records = [vip_record for each in before.values() for vip_record in each.records()]
-        speakers = {name: ABILITIES | ability for name, ability in running.items()}
         pairs = {(name, 0) for name in unheard}  # 0 is the VIP's network ID
         effects = {}
         for name, each in self.ownerships.items():
-            effects[name] = set_reachable(each, set(running), self.now, speakers=speakers, unheard=pairs)
+            effects[name] = set_reachable(each, set(running), self.now, speakers=running, unheard=pairs)
             effects[name] += apply_state(each, self.state, self.now) + each.handle_records(records, self.now)
             effects[name] += each.handle_first_contact(self.now)
         for name in running:
@@ -85,7 +84,7 @@ class Cluster:
                     vip_record = self.ownerships[sender].record(VIP)
                     self._perform(name, each.handle_records([(VIP, vip_record)], self.now, sender))
                 elif isinstance(effect, QuerySuccessor) and effect == QuerySuccessor(VIP, name):
-                    self._perform(name, each.handle_query([VIP], sender, self.now, wants_to_start=False)[1])
+                    self._perform(name, each.handle_query([VIP], sender, self.now))
 
 
 @pytest.mark.parametrize("tiers", [(3,), (1, 2)], ids=["placed node", "better tier"])

@@ -12,8 +12,8 @@ from speaker.dataplane.l2.budget import MIN_NEW_VIP_LIMIT, MIN_SHARE, RETRY_TICK
 from speaker.dataplane.ownership.all_vips import BATCH_SIZE
 from speaker.dataplane.ownership.effects import ResolveVip, SendProbe
 from speaker.dataplane.ownership.record import Record
-from tests.speaker.dataplane.ownership.one_speaker import METALLB, STARTS, Node, settled_speaker, vip_entry
-from tests.speaker.ownership_helpers import VIP
+from tests.speaker.dataplane.ownership.one_speaker import STARTS, Node, settled_speaker, vip_entry
+from tests.speaker.ownership_helpers import METALLB, VIP
 
 ADDRESSES = [f"198.51.100.{number}" for number in range(BATCH_SIZE)]
 

@@ -37,7 +37,7 @@ from speaker.dataplane.ownership.election import WITNESSES
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT, LARGE_JOIN_TIMEOUT
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.record import Record
-from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
+from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.dataplane.peers.pinger import Target
 from speaker.dataplane.peers.view import PeerView
 from speaker.dataplane.reports.members import MemberReport
@@ -47,6 +47,7 @@ from speaker.ipc.messages import HEADER, DesiredState, GroupedVips, Vip, decode_
 from tests.crier.election.owners import name_owner
 from tests.speaker.dataplane.ownership.one_speaker import GossipMembers, start_with_peers
 from tests.speaker.ownership_helpers import (
+    CRIER,
     VIP,
     apply_state,
     desired_state,
@@ -185,10 +186,10 @@ def test_a_member_that_gossip_has_removed_no_longer_counts():
     peers.mark_member_changed("b")
     view = peers.refresh(1.0)
     # b has left, so it keeps no records any more, but its feature flags are still known.
-    assert (view.reachable, view.record_keepers, set(view.abilities)) == ({"a", "c"}, {"c"}, {"b", "c"})
+    assert (view.reachable, view.record_keepers, set(view.crier_speakers)) == ({"a", "c"}, {"c"}, {"b", "c"})
     del members["b"]
     later = peers.refresh(2.0)
-    assert set(later.members) == set(later.abilities) == set(later.macs) == {"c"}
+    assert set(later.members) == set(later.crier_speakers) == set(later.macs) == {"c"}
     assert set(view.members) == {"b", "c"}, "a view does not change"
 
 
@@ -248,7 +249,7 @@ def test_a_node_that_was_alone_takes_over_a_second_after_the_last_member_has_ret
     others = set(peer_names(100))
     ownership = joined_speaker("a", "n99", "a", others=others)
     receive_record_from(ownership, "n99", 0.0)
-    speakers = ownership.peers.abilities
+    speakers = dict.fromkeys(ownership.peers.crier_speakers, CRIER)
     set_reachable(ownership, set(), 1.0, speakers=speakers)
     set_reachable(ownership, set(peer_names(returning)), 5.0, speakers=speakers)
     set_reachable(ownership, set(peer_names(returning)), 5.5, speakers=speakers)  # no further peer
@@ -270,11 +271,11 @@ def test_a_late_candidate_stays_out_only_if_it_reaches_few_of_a_large_cluster(si
     """Speaker a is the 11th candidate, and the first 10 fail.  Gossip later removes one of these."""
     names = peer_names(size)
     ownership = joined_speaker("a", *names[-WITNESSES:], "a", others=names)
-    speakers = ownership.peers.abilities
+    speakers = dict.fromkeys(ownership.peers.crier_speakers, CRIER)
     set_reachable(ownership, names[:reached], 1.0, speakers=speakers)
     assert ownership.owns(VIP) is ownership.is_witness(VIP) is takes_over
     decisions = ownership.decision_count
-    set_reachable(ownership, names[:reached], 2.0, speakers=dict.fromkeys(names[:-1], ABILITIES))
+    set_reachable(ownership, names[:reached], 2.0, speakers=dict.fromkeys(names[:-1], CRIER))
     assert ownership.decision_count == decisions
 
 
@@ -287,7 +288,7 @@ def test_a_node_that_is_no_candidate_is_a_witness_only_in_a_small_cluster(size, 
 
 def test_a_node_that_was_alone_in_a_large_cluster_yields_its_vip_to_the_first_rival():
     ownership = joined_speaker("a", "a", "n0", others=peer_names(100))
-    set_reachable(ownership, set(), 1.0, speakers=ownership.peers.abilities)
+    set_reachable(ownership, set(), 1.0, speakers=dict.fromkeys(ownership.peers.crier_speakers, CRIER))
     ownership.handle_records([(VIP, Record(9, "n0", "n0", was_alone=True))], 2.0, "n0")  # n0 was cut off, too
     assert not ownership.owns(VIP)  # a would win only if frames from the LAN had reached it meanwhile
 
@@ -295,7 +296,7 @@ def test_a_node_that_was_alone_in_a_large_cluster_yields_its_vip_to_the_first_ri
 def test_the_last_node_of_a_large_cluster_takes_over_when_gossip_has_forgotten_the_others():
     ownership = joined_speaker("a", "n99", "a", others=set(peer_names(100)))
     receive_record_from(ownership, "n99", 0.0)
-    set_reachable(ownership, set(), 1.0, speakers=ownership.peers.abilities)
+    set_reachable(ownership, set(), 1.0, speakers=dict.fromkeys(ownership.peers.crier_speakers, CRIER))
     ownership.tick(60.0)
     assert not ownership.owns(VIP)
     set_reachable(ownership, set(), 60.0, speakers={})
@@ -354,7 +355,7 @@ def test_a_message_costs_no_work_for_other_vips_that_wait_for_a_decision():
 @pytest.mark.parametrize("size", [5, 100])
 def test_a_message_does_not_make_the_speaker_read_the_changed_members(size):
     members, peers = start_with_peers(*peer_names(size))
-    peer_protocol = PeerProtocol(Ownership("a", has_gossip=True), peers, random.Random(1))
+    peer_protocol = PeerProtocol(Ownership("a", has_gossip=True), peers)
     peer_protocol.handle(Reachable(members["n0"]), 1.0, 1.0)
     peer_protocol.handle(UserMessage(messages.encode(messages.Records("n0", ()))), 1.0, 1.0)
     assert peers.is_outdated  # n0's change is still unread

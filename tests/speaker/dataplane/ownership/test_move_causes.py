@@ -14,7 +14,6 @@ from crier.election.ranking import Doubt, Reason
 from speaker.dataplane.ownership.handover import OFFER_DELAY
 from speaker.ipc.verdicts import Outcome
 from tests.speaker.dataplane.ownership.one_speaker import (
-    METALLB,
     STARTS,
     Node,
     handover_to,
@@ -22,7 +21,7 @@ from tests.speaker.dataplane.ownership.one_speaker import (
     stand_in,
 )
 from tests.speaker.dataplane.ownership.views import MANY, in_large_cluster, judge, show
-from tests.speaker.ownership_helpers import actions
+from tests.speaker.ownership_helpers import METALLB, actions
 
 ENDS = {
     "its kernel is silent": ({"down": {"a"}}, MoveCause.OWNER_FAILED),

@@ -16,8 +16,8 @@ from speaker.dataplane.ownership.effects import SendProbe, StopResponding
 from speaker.dataplane.ownership.record import UNKNOWN_VIP_TTL
 from speaker.dataplane.ownership.timers import LONG_AGO
 from speaker.settings import ConflictPolicy
-from tests.speaker.dataplane.ownership.one_speaker import METALLB, STARTS, Node, vip_entry
-from tests.speaker.ownership_helpers import OTHER_HOST, SPEAKER_B, VIP, actions, events
+from tests.speaker.dataplane.ownership.one_speaker import STARTS, Node, vip_entry
+from tests.speaker.ownership_helpers import METALLB, OTHER_HOST, SPEAKER_B, VIP, actions, events
 
 PROBE_TIME = 0.6
 

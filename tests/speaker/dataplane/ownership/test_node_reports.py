@@ -7,7 +7,6 @@ it replies to pings while its speaker is down.
 
 from __future__ import annotations
 
-import random
 from dataclasses import replace
 
 import pytest
@@ -30,7 +29,7 @@ class Speaker:
         _, self.peers = start_with_peers(*names)
         self.ownership = Ownership("a", has_gossip=True)
         self.ownership.update_members(self.peers.view, 0.0)
-        self.protocol = PeerProtocol(self.ownership, self.peers, random.Random(1))
+        self.protocol = PeerProtocol(self.ownership, self.peers)
 
     def hear_of_flapping(self, **seconds):
         self.protocol.handle(UserMessage(encode(Records("b", (), flapping=seconds))), 1.0, 0.0)

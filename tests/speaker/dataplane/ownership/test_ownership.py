@@ -5,11 +5,11 @@ is the only candidate, and no others run.  `set_reachable` says which peers run,
 candidates; both take the time, and return effects.  `actions` leaves out events, records and the gratuitous
 ARP of a takeover.  A `Record` is (version, owner, responder).  `away` names nodes that work without their
 speaker, and `unable` the IDs of the networks on which a node has no interface; the VIP's is 0.  A speaker
-with `Ability(0)` is MetalLB's.  `handle_frame` delivers an ARP frame that claims the VIP.  Its `SENDERS` are
+is `CRIER` or `METALLB`.  `handle_frame` delivers an ARP frame that claims the VIP.  Its `SENDERS` are
 `SPEAKER_B`, `OTHER_HOST` (no speaker) and `UNKNOWN_SENDER` (perhaps one).
 
 The VIP goes to the first candidate that runs.  In a *handover*, the old owner stops its gratuitous ARP, and
-queries the new one until that confirms by a record, or by `handle_reply` if it is of the `OLDER_RELEASE`.  A
+queries the new one until that confirms by a record.  A
 *stand-in* does proxy ARP for an away node.  `handle_first_contact` means that the speaker has joined.
 `leave` is SIGTERM; with `node_stays`, the node keeps its VIPs.  In effects, None means all interfaces.
 """
@@ -48,13 +48,14 @@ from speaker.dataplane.ownership.handover import (
 )
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.state import Owned
-from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
 from tests.speaker.ownership_helpers import (
+    CRIER,
     MAC,
-    OLDER_RELEASE,
+    METALLB,
     OTHER_HOST,
     SENDERS,
     SPEAKER_B,
@@ -163,20 +164,11 @@ def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> 
 # ------------------------------------------------------------------------------------------------- handover
 
 
-def handing_over(abilities: Ability = ABILITIES) -> Ownership:
+def handing_over(abilities: Ability | None = CRIER) -> Ownership:
     """Return `Ownership` of `a`, which had the VIP until the better candidate `b` returned at time 1.0."""
     ownership = joined_speaker("a", "b", "a")
     assert actions(set_reachable(ownership, {"b"}, 1.0, speakers={"b": abilities})) == HANDS_OVER
     return ownership
-
-
-def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_handover() -> None:
-    ownership = handing_over(OLDER_RELEASE)
-    assert ownership.handle_reply([VIP, "198.51.100.1"], "c", 1.1, responds=True) == []  # not from b
-    set_reachable(ownership, set(), 1.2)  # b fails, which ends the handover
-    assert ownership.handle_reply([VIP], "b", 1.3, responds=True) == []
-    assert phase_of(ownership) is Owned  # a responds, and hands over no more
-    assert StopResponding(VIP) in handing_over(OLDER_RELEASE).handle_reply([VIP], "b", 1.1, responds=True)
 
 
 @pytest.mark.parametrize("sender", SENDERS)
@@ -191,7 +183,7 @@ def test_no_frame_ends_a_handover_to_a_speaker_that_confirms_by_a_record(sender:
 
 
 def test_a_speaker_of_metallb_that_was_reachable_all_along_has_a_second_to_respond() -> None:
-    ownership = joined_speaker("a", "a", "b", others=["b"], abilities=Ability(0))
+    ownership = joined_speaker("a", "a", "b", others=["b"], abilities=METALLB)
     assert actions(apply_state(ownership, desired_state("b", "a"), 1.0)) == HANDS_OVER
     assert actions(ownership.tick(1.0 + QUERY_INTERVAL)) == [QuerySuccessor(VIP, "b")]
     assert ownership.tick(1.0 + HANDOVER_TIMEOUT) == [SendRecord(VIP), *UNCONFIRMED]
@@ -199,7 +191,7 @@ def test_a_speaker_of_metallb_that_was_reachable_all_along_has_a_second_to_respo
 
 def test_a_speaker_of_metallb_that_has_just_started_gets_the_time_it_may_need_to_join() -> None:
     """It replies to gossip pings up to `JOIN_TIMEOUT` seconds before it responds for VIPs."""
-    ownership = handing_over(Ability(0))
+    ownership = handing_over(METALLB)
     while UNCONFIRMED[0] not in ownership.tick(now := ownership.next_deadline()):
         assert ownership.is_responding
     assert now == 1.0 + RETURN_TIMEOUT  # `JOIN_TIMEOUT` and one second
@@ -236,7 +228,7 @@ def test_a_handover_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() -> 
         (Sender(MAC, "c"), False),
         (OTHER_HOST, False),
     ):
-        ownership = handing_over(Ability(0))
+        ownership = handing_over(METALLB)
         ownership.handle_frame(VIP, sender, 1.5)
         assert (StopResponding(VIP) in ownership.tick(1.5 + MIN_QUERY_INTERVAL)) is ends
 

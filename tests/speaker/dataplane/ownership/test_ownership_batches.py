@@ -4,8 +4,8 @@
 and return effects; `StopGratuitous` shows that a handover has begun.  A `Record` is (version, owner,
 responder).  A VIP goes to the first candidate that runs.  After `handle_first_contact`, a new speaker may
 respond; `leave` hands all its VIPs over.  `speakers={}` makes the peers speakers of MetalLB, which confirm no
-handover.  `handle_query` returns (the VIPs for which this speaker responds, effects).  Without
-`wants_to_start`, the query is the owner's *offer* of a VIP, which this speaker takes after `OFFER_DELAY`.
+handover.
+A query is the owner's *offer* of a VIP, which this speaker takes after `OFFER_DELAY`.
 `tick` handles the next batch.
 """
 
@@ -110,7 +110,7 @@ def test_many_new_vips_are_applied_in_batches() -> None:
     assert count_of(StartResponding, apply_state(ownership, many_vips("a"), 0.0)) == BATCH_SIZE
     last = address(VIP_COUNT - 1)
     # A query about a queued VIP causes its decision at once, so one VIP less remains for the batches.
-    assert ownership.handle_query([last], "b", 0.0, wants_to_start=True)[0] == [last], "a query does not wait"
+    assert StartResponding(last, None) in ownership.handle_query([last], "b", 0.0), "a query does not wait"
     assert count_of(StartResponding, run_due_work(ownership, 0.0)) == VIP_COUNT - BATCH_SIZE - 1
     assert not ownership.has_pending_changes
     assert apply_state(ownership, many_vips("a", generation=2), 1.0) == [], "the same again"
@@ -148,7 +148,7 @@ def test_an_offer_ends_with_an_event_whose_decision_is_still_queued(event: str) 
     ownership.handle_records([(each, Record(5, "a", "a")) for each in addresses], 0.0)
     apply_state(ownership, many_vips("b", "a", generation=2, count=len(addresses)), 0.0)
     run_due_work(ownership, 0.0)
-    ownership.handle_query(addresses[-1:], "a", 1.0, wants_to_start=False)
+    ownership.handle_query(addresses[-1:], "a", 1.0)
     if event == "a new record":
         ownership.handle_records([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
     else:

@@ -20,10 +20,9 @@ from speaker.dataplane.ownership.effects import QuerySuccessor, RepeatGratuitous
 from speaker.dataplane.ownership.partitions import NodeHistory
 from speaker.dataplane.ownership.provisional import ProvisionalTakeovers
 from speaker.dataplane.ownership.timers import NEVER
-from speaker.dataplane.peers.metadata import ABILITIES
 from speaker.ipc.connectivity import Connectivity
 from tests.speaker.dataplane.ownership.one_speaker import STOPS, Node, settled_speaker
-from tests.speaker.ownership_helpers import VIP, actions, set_reachable
+from tests.speaker.ownership_helpers import CRIER, VIP, actions, set_reachable
 
 INSISTS = RepeatGratuitous(VIP, Series.MOVE)
 
@@ -46,7 +45,7 @@ SPLITS = {
 @pytest.mark.parametrize(("speakers", "side", "frames", "result"), SPLITS.values(), ids=SPLITS)
 def test_without_a_majority_the_former_owner_wins_unless_cut_off(speakers, side, frames, result) -> None:
     node = settled_speaker("a")
-    node.speakers = dict.fromkeys(speakers, ABILITIES)
+    node.speakers = dict.fromkeys(speakers, CRIER)
     node.set_reachable(side)
     assert node.record.was_alone is (side == "a" and len(speakers) > 2)  # of two, neither is marked
     read_frames(node, *frames)

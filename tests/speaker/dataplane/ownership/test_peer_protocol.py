@@ -2,17 +2,14 @@
 
 `joined_speaker(me, *candidates, others=peers)` returns an `Ownership` with one VIP.  The first reachable
 candidate should own it; without candidates, `me`.  `set_reachable` changes the peers, and `apply_state` the
-candidates.  A `Record` is (version, owner, responder).  Peers of the `OLDER_RELEASE` keep no records, and
-confirm a handover by an `OwnershipReply`.  An `OwnershipQuery` (number, sender, VIPs) asks for which VIPs the
-receiver responds; the sender either `wants_to_start`, or offers its own.  `bytes(4)` is an unknown VIP.  A
+candidates.  A `Record` is (version, owner, responder).  An `OwnershipQuery` (number, sender, VIPs) offers the
+sender's VIPs.  `bytes(4)` is an unknown VIP.  A
 *push/pull* is gossip's full state sync.  Node d is *away* if it replies to pings while its speaker is down.
 """
 
 from __future__ import annotations
 
-import pickle
-import random
-
+import msgspec
 import pytest
 
 from crier.net.packets import ip_to_bytes
@@ -29,12 +26,17 @@ from speaker.dataplane.ownership.messages import (
     decode,
     encode,
 )
-from speaker.dataplane.ownership.peer_protocol import MAX_PUSH_PULL_VIPS, REPLY_TIMEOUT, PeerProtocol
-from speaker.dataplane.ownership.record import NO_RECORD, VERSION_LIMIT_BASE, Record, group_records
+from speaker.dataplane.ownership.peer_protocol import MAX_PUSH_PULL_VIPS, PeerProtocol
+from speaker.dataplane.ownership.record import (
+    NO_RECORD,
+    VERSION_LIMIT_BASE,
+    Record,
+    group_records,
+    ungroup_records,
+)
 from speaker.dataplane.peers.metadata import AwayNode
 from tests.speaker.dataplane.ownership.one_speaker import start_with_peers
 from tests.speaker.ownership_helpers import (
-    OLDER_RELEASE,
     VIP,
     apply_state,
     desired_state,
@@ -49,7 +51,7 @@ class Speaker:
     def __init__(self, ownership):
         self.ownership = ownership
         _, self.peers = start_with_peers("b")  # gossip shows a running speaker b
-        self.peer_protocol = PeerProtocol(ownership, self.peers, random.Random(1))
+        self.peer_protocol = PeerProtocol(ownership, self.peers)
         self.peer_protocol.vip_text_by_bytes = {PACKED: VIP}  # the VIPs that this speaker knows
 
     def receive(self, message, now=1.0, unix_time=0.0):
@@ -65,61 +67,35 @@ class Speaker:
 
 def handing_over():
     """Return speaker a, which offers its VIP to b and responds until b confirms, and its query."""
-    ownership = joined_speaker("a", "a", "b", abilities=OLDER_RELEASE)
-    set_reachable(ownership, {"b"}, 0.0, speakers={"b": OLDER_RELEASE})
+    ownership = joined_speaker("a", "a", "b")
+    set_reachable(ownership, {"b"}, 0.0)
     a = Speaker(ownership)
-    (query,) = a.messages_for(apply_state(ownership, desired_state("b", "a"), 1.0))
+    _, query = a.messages_for(apply_state(ownership, desired_state("b", "a"), 1.0))
     assert (query.sender, query.addresses) == ("a", (PACKED,))
     return a, query
 
 
-def test_a_speaker_replies_for_which_vips_it_responds():
+def test_a_speaker_that_responds_answers_an_offer_with_its_record():
     a = Speaker(joined_speaker("a"))
-    assert a.messages_for(a.receive(OwnershipQuery(7, "b", (PACKED, bytes(4)), wants_to_start=True))) == [
-        OwnershipReply(7, (PACKED,))
-    ]
+    (records,) = a.messages_for(a.receive(OwnershipQuery(0, "b", (PACKED, bytes(4)))))
+    assert dict(ungroup_records(records.groups, 0.0)) == {PACKED: a.ownership.record(VIP)}
 
 
-def test_a_speaker_that_starts_gives_no_reply():
-    """Speaker a joins gossip at 0 and gets its VIP at `now`.  A reply at 0.1 could deny the VIP wrongly."""
-    a = Speaker(joined_speaker("a", now=1.0))
-    assert a.receive(OwnershipQuery(7, "b", (PACKED,), wants_to_start=True), 0.1) == []
-    offer = OwnershipQuery(8, "b", (), wants_to_start=False)
-    assert a.messages_for(a.receive(offer, 0.1)) == [OwnershipReply(8, ())], "a peer that stops cannot wait"
+def test_a_numbered_query_of_bb3150c_gets_a_reply_so_that_its_sender_repeats_its_record():
+    a = Speaker(joined_speaker("a", "b", "a", others="b"))
+    prefix = encode(query := OwnershipQuery(7, "b", (PACKED,))).removesuffix(msgspec.msgpack.encode(query))
+    payload = prefix + msgspec.msgpack.encode((1, 7, "b", (PACKED,), False))  # with a further field
+    effects = a.peer_protocol.handle(UserMessage(payload), 1.0, 0.0)
+    assert a.messages_for(effects) == [OwnershipReply(7, ())]
 
 
-def test_a_confirmation_ends_the_handover():
+def test_only_the_record_of_the_successor_ends_the_handover():
     a, query = handing_over()
-    assert a.messages_for(a.ownership.tick(1.1), 1.1), "the query is repeated before the reply arrives"
-    a.receive(OwnershipReply(query.number, (PACKED,)), 1.1)
-    assert not a.ownership.is_responding
-
-
-def test_a_denial_lets_the_speaker_start_at_once():
-    a = Speaker(joined_speaker("a", "b", "a", others="b", abilities=OLDER_RELEASE))
-    (query,) = a.messages_for(apply_state(a.ownership, desired_state("a", "b"), 1.0))
-    a.receive(OwnershipReply(query.number, ()))  # b responds for none of the queried VIPs
+    assert query in a.messages_for(a.ownership.tick(1.1), 1.1), "the query is repeated"
+    assert a.receive(OwnershipReply(query.number, (PACKED,)), 1.1) == []
     assert a.ownership.is_responding
-
-
-def test_unanswered_queries_do_not_pile_up():
-    a, _ = handing_over()
-    a.peers.find_interface, sizes = {}.get, []  # its default cannot be pickled
-    for now in (10.0, 20.0, 30.0):
-        assert a.messages_for(a.ownership.tick(now), now)
-        sizes.append(len(pickle.dumps(a.peer_protocol)))
-    assert sizes[-1] == sizes[-2]  # each repeated query has replaced the expired one
-
-
-@pytest.mark.parametrize("fault", ["late", "not asked", "repeated", "other VIP"])
-def test_only_the_first_reply_to_a_recent_query_counts(fault):
-    a, query = handing_over()
-    if fault == "repeated":
-        a.receive(OwnershipReply(query.number, ()), 1.1)
-    number = query.number + 1 if fault == "not asked" else query.number
-    address = bytes(4) if fault == "other VIP" else PACKED
-    a.receive(OwnershipReply(number, (address,)), 1.0 + REPLY_TIMEOUT if fault == "late" else 1.2)
-    assert a.ownership.is_responding  # a valid confirmation would have stopped it
+    a.receive(Records("b", group_records({PACKED: Record(99, "b", "b")})), 1.2)
+    assert not a.ownership.is_responding
 
 
 def test_a_report_of_missing_replies_causes_a_check():

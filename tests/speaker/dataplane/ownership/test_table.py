@@ -27,7 +27,6 @@ from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import (
     AnnounceTakeover,
-    QueryPredecessor,
     RepeatGratuitous,
     SendProbe,
     StartResponding,
@@ -44,7 +43,7 @@ from tests.speaker.dataplane.ownership.one_speaker import (
     settled_speaker,
     stand_in,
 )
-from tests.speaker.ownership_helpers import OLDER_RELEASE, OTHER_HOST, VIP, actions, events, record_receivers
+from tests.speaker.ownership_helpers import OTHER_HOST, VIP, actions, events, record_receivers
 
 TEST_OF_FAILURE: dict[str, Callable[[], None]] = {}
 PROBE = SendProbe(VIP, None)
@@ -106,15 +105,6 @@ def test_a_new_speaker_responds_only_if_no_record_arrives() -> None:
         if record_comes:
             node.receive_record("b", "b")
         assert actions(node.wait(RECORD_SYNC_TIME)) == ([] if record_comes else [STARTS])
-
-
-@prevents("A speaker that has failed delays the failover.")
-def test_a_failed_speaker_is_not_queried_again() -> None:
-    node = Node("a", OLDER_RELEASE)  # its peers keep no records, so a must ask whether they respond
-    assert actions(node.set_candidates("abc")) == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
-    node.set_reachable("ab")
-    assert actions(node.wait(0.05)) == [QueryPredecessor(VIP, "b")]  # the first repetition
-    assert actions(node.receive_reply("b", responds=False)) == [STARTS]
 
 
 # ------------------------------------------------------------------------------------- the address is new

@@ -26,14 +26,13 @@ from hypothesis import strategies as st
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import (
-    QueryPredecessor,
     QuerySuccessor,
     SendRecord,
     StartResponding,
     StopGratuitous,
     StopResponding,
 )
-from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, OFFER_DELAY
+from speaker.dataplane.ownership.handover import OFFER_DELAY
 from speaker.dataplane.ownership.inputs import CONFLICT_INTERVAL
 from speaker.dataplane.ownership.messages import Records, decode, encode
 from speaker.dataplane.ownership.record import (
@@ -45,14 +44,14 @@ from speaker.dataplane.ownership.record import (
     ungroup_records,
 )
 from speaker.dataplane.ownership.retransmits import REMIND_INTERVAL, RETRANSMIT_DELAYS
-from speaker.dataplane.ownership.state import Idle, StandingIn, Waiting
-from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.ownership.state import Idle, StandingIn
+from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState
-from tests.speaker.dataplane.ownership.one_speaker import METALLB, event_reasons
 from tests.speaker.ownership_helpers import (
+    CRIER,
     MAC,
-    OLDER_RELEASE,
+    METALLB,
     VIP,
     actions,
     apply_state,
@@ -122,14 +121,14 @@ def test_a_node_that_returns_takes_nothing_and_waits_to_be_asked() -> None:
     ownership.handle_records([(VIP, Record(6, "b", "b"))], 0.1)
     assert ownership.handle_first_contact(0.1) == []
     assert ownership.next_deadline() == float("inf")
-    assert ownership.handle_query([VIP], "b", 7.1, wants_to_start=False) == ([], [])
+    assert ownership.handle_query([VIP], "b", 7.1) == []
     assert actions(ownership.tick(7.1 + OFFER_DELAY)) == STARTS, "a user moves the VIP back"
 
 
 def test_a_speaker_that_fails_right_after_its_offer_delays_no_later_handover() -> None:
     ownership = follower("b", "a", "b", "c")
     apply_state(ownership, desired_state("b", "a", "c", tiers=(3,), generation=2), 1.0)
-    assert ownership.handle_query([VIP], "a", 1.0, wants_to_start=False) == ([], [])
+    assert ownership.handle_query([VIP], "a", 1.0) == []
     assert actions(set_reachable(ownership, {"c"}, 1.001)) == STARTS
     effects = apply_state(ownership, desired_state("c", "b", "a", tiers=(3,), generation=3), 1.002)
     assert actions(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
@@ -160,7 +159,7 @@ def test_a_record_from_before_the_last_start_changes_nothing() -> None:
 def test_a_speaker_that_stood_still_takes_no_vip_that_it_should_have_taken_before() -> None:
     """While the offer of a waited in b's socket, a has taken the VIP back."""
     ownership = follower("b", "b", "a", "c")
-    ownership.handle_query([VIP], "a", 1.0, wants_to_start=False)
+    ownership.handle_query([VIP], "a", 1.0)
     ownership.handle_records([(VIP, Record(6, "a", "a"))], 1.001, "a")
     assert actions(ownership.tick(1.0 + OFFER_DELAY)) == []
     assert phase_of(ownership) is Idle
@@ -218,7 +217,7 @@ def test_two_nodes_that_both_had_a_majority_outbid_each_other_only_once() -> Non
     """Node c was on each side in turn.  The majority outbids a rival's record, which could go on forever."""
     nodes = {name: joined_speaker(name, name, *(OTHERS - {name}), others=OTHERS, tiers=(3,)) for name in "ab"}
     for name, other in ("ab", "ba"):
-        speakers = dict.fromkeys(OTHERS, ABILITIES)
+        speakers = dict.fromkeys(OTHERS, CRIER)
         set_reachable(nodes[name], OTHERS - {other}, 5.0, speakers=speakers)
         set_reachable(nodes[name], OTHERS, 9.0, speakers=speakers)
     sender, messages = "a", 0
@@ -238,7 +237,7 @@ def test_two_nodes_that_both_had_a_majority_outbid_each_other_only_once() -> Non
 def test_a_node_that_was_cut_off_stops_for_a_record_that_a_third_speaker_has_told_before() -> None:
     """Node c meets b first.  Gossip reports the return of the new owner, a, only a round later."""
     ownership = joined_speaker("c", "c", "a", "b", others=OTHERS, tiers=(3,))
-    speakers = dict.fromkeys(OTHERS, ABILITIES)
+    speakers = dict.fromkeys(OTHERS, CRIER)
     set_reachable(ownership, set(), 1.0, speakers=speakers)
     set_reachable(ownership, {"b"}, 9.0, speakers=speakers)
     assert actions(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.0)) == [], "perhaps it has failed"
@@ -334,36 +333,15 @@ def test_an_owner_that_stops_without_a_handover_tells_why() -> None:
     assert (actions(effects), record_receivers(effects)) == ([StopResponding(VIP)], [None])
 
 
-# ------------------------------------------------------------------------------ speakers that keep no records
-# These are the `OLDER_RELEASE` and `METALLB`.  Before it starts, a speaker asks the former whether it
-# responds.  This `QueryPredecessor` arrives with `wants_to_start`, and its answer goes to `handle_reply`.
+# ---------------------------------------------------------------------------------------------------- MetalLB
 
 
-def starting(**speakers: Ability) -> Ownership:
+def starting(**speakers: Ability | None) -> Ownership:
     ownership = Ownership("b", has_gossip=True)
     apply_state(ownership, desired_state("b", "a", "c"), 0.0)
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, set(speakers), 0.0, speakers=speakers)
     return ownership
-
-
-def test_a_new_speaker_leaves_the_vip_to_an_older_one_until_that_hands_it_over() -> None:
-    ownership = starting(a=OLDER_RELEASE, c=OLDER_RELEASE)
-    ownership.handle_first_contact(0.0)
-    assert actions(ownership.handle_reply([VIP], "c", 0.1, responds=True)) == []
-    assert phase_of(ownership) is Idle
-    assert ownership.next_deadline() == float("inf")
-    assert ownership.handle_query([VIP], "c", 3.0, wants_to_start=False) == ([], [])
-    assert actions(ownership.tick(3.0 + OFFER_DELAY)) == STARTS
-
-
-def test_a_new_speaker_responds_if_the_older_ones_do_not_reply_and_names_them_in_its_event() -> None:
-    ownership = starting(a=OLDER_RELEASE, c=OLDER_RELEASE)
-    ownership.handle_first_contact(0.0)
-    while (now := ownership.next_deadline()) < HANDOVER_TIMEOUT:
-        assert actions(ownership.tick(now)) == [QueryPredecessor(VIP, "a"), QueryPredecessor(VIP, "c")]
-    effects = ownership.tick(HANDOVER_TIMEOUT)
-    assert (actions(effects), event_reasons(effects)) == (STARTS, "no reply from a, c")
 
 
 def test_speakers_of_metallb_are_not_asked() -> None:
@@ -376,22 +354,11 @@ def test_speakers_of_metallb_are_not_asked() -> None:
 
 def test_another_speaker_writes_the_record_for_one_that_keeps_none() -> None:
     ownership = follower("c", "a", "b", "c")
-    speakers = {"a": ABILITIES, "b": OLDER_RELEASE}
+    speakers = {"a": CRIER, "b": METALLB}
     assert set_reachable(ownership, {"b"}, 1.0, speakers=speakers) == []
     effects = ownership.tick(1.0 + TURN_TIMEOUT)
     assert (actions(effects), record_receivers(effects)) == ([], [None])
     assert record_of(ownership) == Record(6, "b", "b")
-
-
-def test_after_a_gratuitous_arp_of_an_older_speaker_the_first_by_name_keeps_responding() -> None:
-    for name, other in ("ab", "ba"):
-        ownership = joined_speaker(name, name, other, others={other}, abilities=OLDER_RELEASE)
-        if phase_of(ownership) is Waiting:  # before it responds, a new speaker asks the older one
-            ownership.handle_reply([VIP], other, 0.1, responds=False)
-        assert actions(ownership.handle_frame(VIP, Sender(MAC, other), 2.0)) == [QueryPredecessor(VIP, other)]
-        assert ownership.handle_query([VIP], other, 2.0, wants_to_start=True) == ([VIP], [])
-        effects = actions(ownership.handle_reply([VIP], other, 2.1, responds=True))
-        assert effects == ([StopResponding(VIP)] if name == "b" else [])
 
 
 # --------------------------------------------------------------------------------------------- the format

@@ -38,7 +38,7 @@ from speaker.dataplane.ownership.effects import (
     StartResponding,
 )
 from speaker.dataplane.ownership.handover import OFFER_DELAY
-from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers.metadata import Ability
 from speaker.settings import ConflictPolicy
 from tests.speaker.dataplane.ownership.one_speaker import (
     STANDS_IN,
@@ -53,6 +53,7 @@ from tests.speaker.dataplane.ownership.one_speaker import (
     vip_entry,
 )
 from tests.speaker.ownership_helpers import (
+    CRIER,
     MAC,
     OTHER_HOST,
     SPEAKER_B,
@@ -169,7 +170,7 @@ def test_each_change_of_a_vip_reaches_the_report_to_the_control_plane() -> None:
 def test_events_that_do_not_concern_a_vip_cause_no_decision_about_it() -> None:
     owner, follower = settled_speaker("a"), settled_speaker("b")
     before = owner.ownership.decision_count, follower.ownership.decision_count
-    owner.speakers = dict.fromkeys("abc", ABILITIES)  # only the feature flags of d change
+    owner.speakers = dict.fromkeys("abc", CRIER)  # only the feature flags of d change
     owner.set_reachable("abcd")
     owner.ownership.update_subnets(Subnets(), owner.now)
     follower.set_reachable("abc")
@@ -243,7 +244,7 @@ def test_nothing_makes_a_speaker_respond_for_the_address_of_another_host(probing
     node.set_candidates("abcd")
     assert text in event_reasons(node.receive_arp(OTHER_HOST, probing=probing))
     assert node.set_reachable("abc") == []
-    assert node.receive_query("b") == (False, [])  # it denies that it responds
+    assert node.receive_query("b") == []
     assert node.wait(1) == []
 
 
@@ -290,8 +291,8 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
 
 
 def test_a_handover_ends_when_the_kube_proxy_of_the_successor_fails() -> None:
-    node = handing_over(ABILITIES | Ability.HAS_KUBE_PROXY)
-    node.speakers = {**node.speakers, "b": ABILITIES | Ability.LACKS_KUBE_PROXY}
+    node = handing_over(Ability.HAS_KUBE_PROXY)
+    node.speakers = {**node.speakers, "b": Ability.LACKS_KUBE_PROXY}
     effects = node.set_reachable("abcd")
     assert actions(effects) == [STARTS]
     assert AnnounceTakeover(VIP) in effects  # gratuitous ARP
@@ -317,10 +318,10 @@ def test_a_node_without_a_speaker_keeps_its_vip_if_no_node_is_fit() -> None:
 
 @pytest.mark.parametrize("reason", ["queries", "kube-proxy"])
 def test_a_vip_moves_as_soon_as_the_wanted_node_is_fit(reason: str) -> None:
-    node, fit = settled_speaker("a"), ABILITIES | Ability.HAS_KUBE_PROXY
+    node, fit = settled_speaker("a"), Ability.HAS_KUBE_PROXY
     node.speakers = dict.fromkeys("abcd", fit)
     if reason == "kube-proxy":
-        node.speakers["b"] = ABILITIES | Ability.LACKS_KUBE_PROXY
+        node.speakers["b"] = Ability.LACKS_KUBE_PROXY
     node.set_reachable("abcd", unheard={("b", 0)} if reason == "queries" else set())
     assert node.set_candidates("bacd") == []
     node.speakers = dict.fromkeys("abcd", fit)

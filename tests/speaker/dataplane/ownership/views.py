@@ -6,12 +6,11 @@ from collections.abc import Iterable
 from typing import Any
 
 from speaker.dataplane.ownership.effects import Effect
-from speaker.dataplane.peers.metadata import ABILITIES
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.connectivity import Connectivity
 from speaker.ipc.verdicts import NodeVerdict, Outcome
 from tests.speaker.dataplane.ownership.one_speaker import GossipMembers, Node
-from tests.speaker.ownership_helpers import VIP
+from tests.speaker.ownership_helpers import CRIER, VIP
 
 MANY = tuple(f"n{number}" for number in range(60))
 """Enough further speakers for a large cluster."""
@@ -26,7 +25,7 @@ def show(node: Node, running: Iterable[str], away: str = "", **fields: Any) -> l
         reachable=frozenset(running),
         away=frozenset(away),
         away_macs={name: {"eth0": bytes(6)} for name in away},
-        abilities=node.speakers,
+        crier_speakers=frozenset(node.speakers),
         members=members,
         connectivity=Connectivity.count(node.speakers.keys(), {*running, *away}),
         **fields,
@@ -37,7 +36,7 @@ def show(node: Node, running: Iterable[str], away: str = "", **fields: Any) -> l
 def in_large_cluster(me: str, running: Iterable[str], away: str = "") -> Node:
     """Return a speaker without VIPs that knows the speakers a to d, and `MANY`."""
     node = Node(me)
-    node.speakers |= dict.fromkeys(MANY, ABILITIES)
+    node.speakers |= dict.fromkeys(MANY, CRIER)
     show(node, running, away)
     node.wait(2)
     return node

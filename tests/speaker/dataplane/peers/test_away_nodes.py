@@ -14,7 +14,7 @@ node, except once if that node has never replied.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import pytest
 from hypothesis import given
@@ -194,10 +194,18 @@ def test_a_dead_node_that_gossip_has_forgotten_takes_no_memory() -> None:
     assert "b" not in nodes._nodes
 
 
+def report_away(nodes: AwayNodes, names: Iterable[str], now: float) -> None:
+    """Deliver a peer's report that these nodes are away, and have b's addresses."""
+    for name in names:
+        nodes.handle_away_report(name, B, now)
+    nodes.update([], frozenset(), now)
+
+
 def started(*living: str) -> AwayNodes:
     """Return the nodes as seen by a speaker that has just started, to which c reports `living` as away."""
     nodes = AwayNodes("a", 300.0)
-    nodes.update([Peer("c", away_nodes=tuple((name, B) for name in living))], frozenset(), 1.0)
+    nodes.update([Peer("c")], frozenset(), 1.0)
+    report_away(nodes, living, 1.0)
     return nodes
 
 
@@ -213,7 +221,7 @@ def test_a_node_that_falls_silent_is_not_learned_again() -> None:
     nodes = started("b")
     run_pings(nodes, 1.0, 1.5, replies)
     run_pings(nodes, 1.5, 1.5 + DETECTION_TIME, is_silent)
-    nodes.update([Peer("c", away_nodes=(("b", B),))], frozenset(), 2.0)
+    report_away(nodes, "b", 2.0)
     assert run_pings(nodes, 2.0, 3.0, replies) == 0
     assert nodes.macs_by_away_node == {}
 
@@ -223,7 +231,7 @@ def test_a_node_whose_first_replies_were_lost_is_pinged_again_after_a_report() -
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 1.0 + DETECTION_TIME, is_silent)
     assert nodes.running_speakers == {"a", "c"}
-    nodes.update([peers(reachable=False)[0], Peer("c", away_nodes=(("b", B),))], frozenset(), 1.3)
+    report_away(nodes, "b", 1.3)
     run_pings(nodes, 1.3, 2.0, replies)
     assert nodes.macs_by_away_node == {"b": {"eth0": B.mac}}
 
@@ -231,10 +239,10 @@ def test_a_node_whose_first_replies_were_lost_is_pinged_again_after_a_report() -
 def test_a_node_on_another_network_is_learned_again_only_once() -> None:
     """Its neighbors stand in for it, but this node never gets a reply."""
     nodes, count = away_nodes(), 0
-    stand_in = Peer("c", away_nodes=(("b", B),))
     for number in range(100):
         now = 1.0 + number
-        nodes.update([peers(reachable=False)[0], stand_in], frozenset(), now)
+        nodes.update(peers(reachable=False), frozenset(), now)
+        report_away(nodes, "b", now)
         count += run_pings(nodes, now, now + DETECTION_TIME, is_silent) > 0
     assert count == 2  # when gossip loses b, and after the first report
 

@@ -17,15 +17,11 @@ from hypothesis import strategies as st
 from speaker.dataplane.l2.links import Link
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import (
-    ABILITIES,
     MAX_MACS,
     MAX_SIZE,
     MAX_UNABLE,
-    Ability,
-    AwayNode,
     BadMetadata,
     MemberMetadata,
-    find_abilities,
 )
 from speaker.ipc.availability import Availability
 from speaker.ipc.messages import MedBid
@@ -36,9 +32,7 @@ METADATA = st.builds(
     st.lists(st.integers(0, (1 << 32) - 1), max_size=MAX_UNABLE).map(tuple),
     ranks=st.lists(st.tuples(st.integers(0, (1 << 32) - 1), st.integers(1, 99)), max_size=4).map(tuple),
     follows_placement=st.booleans(),
-    passed_over=st.lists(st.integers(0, (1 << 32) - 1), max_size=4).map(tuple),  # only old releases use it
 )
-AWAY_NODE = AwayNode("a-node-with-a-rather-long-name.example.org", bytes(16), b"123456")
 
 
 @given(METADATA)
@@ -46,11 +40,6 @@ def test_metadata_survives_encoding_and_fits_the_limit(metadata: MemberMetadata)
     encoded = member_metadata.encode(metadata)
     assert len(encoded) <= MAX_SIZE
     assert member_metadata.decode(encoded) == metadata
-
-
-def test_the_away_nodes_of_an_older_speaker_are_read() -> None:
-    metadata = MemberMetadata((b"123456",), (), (bytes(16),), away_nodes=(AWAY_NODE,))  # no longer sent
-    assert member_metadata.decode(member_metadata.encode(metadata)) == metadata
 
 
 @pytest.mark.parametrize(("failing", "working"), [(0, 9), (5, 200), (MAX_UNABLE, 0), (100, 0), (200, 10)])
@@ -106,14 +95,12 @@ def test_unreadable_metadata_of_a_later_version_do_not_change_the_election() -> 
 EIGHT_FIELDS = (
     b"\xc1crier\x01\x98\x91\xc4\x06\x02\xc7\x1e\x07\x00\x0b\x90\x91\xc4\x04\n\x00\x00\x01\xc2\x90\x90\xc3\x90"
 )
-"""Metadata of older speakers, which do not name their abilities."""
+"""The first eight fields of a speaker's metadata."""
 
 
-def test_abilities_are_those_of_the_speaker_and_not_of_the_program() -> None:
-    ours = MemberMetadata(abilities=int(ABILITIES | 1 << 20))  # a later version can do more
-    assert find_abilities(member_metadata.encode(ours)) & ABILITIES == ABILITIES
-    assert find_abilities(EIGHT_FIELDS) == Ability.HANDS_OVER | Ability.STANDS_IN  # what they all can do
-    assert find_abilities(None) == find_abilities(b"\x92") == Ability(0)  # other programs
+def test_only_metadata_with_the_prefix_is_crier_s() -> None:
+    assert member_metadata.is_crier(member_metadata.encode(MemberMetadata()))
+    assert not any(map(member_metadata.is_crier, (None, b"", b"\x92")))
 
 
 def test_fields_of_later_versions_are_ignored() -> None:

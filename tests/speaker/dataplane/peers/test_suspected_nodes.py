@@ -29,7 +29,8 @@ def test_a_short_failover_time_leaves_no_time_for_a_roll_call():
 
 def test_a_roll_call_omits_the_own_node_even_if_a_peer_has_reported_it_as_away():
     a = Observer("bcde")
-    a.gossip("c", away_nodes=(("a", on_lan("a")),))
+    a.nodes.handle_away_report("a", on_lan("a"), a.now)
+    a.gossip("c")
     a.nodes.handle_silent_speaker("b", a.now)
     a.run(0.1)
     assert a.pings.keys() == set("bcde")

@@ -8,7 +8,7 @@ import pytest
 from crier.election.ranking import Reason
 from memberlist import State
 from speaker.dataplane.l2.carrier import SETTLE_TIME
-from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
+from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.ipc.availability import Serving
 from speaker.ipc.connectivity import Connectivity
 from tests.speaker.dataplane.peers.viewer import Viewer, find_target
@@ -28,12 +28,12 @@ VLAN, OTHER_VLAN = 7, 8
 def test_a_fault_counts_while_a_speaker_publishes_it(field, serving):
     a, fault = Viewer(), {field: (VLAN,)} | ({"unheard": (VLAN,)} if field == "cut_off" else {})
     healthy = a.view
-    a.peers.set_own_metadata(MemberMetadata(abilities=int(ABILITIES), **fault))
+    a.peers.set_own_metadata(MemberMetadata(**fault))
     assert a.view.check_serving("a", VLAN) is serving
     assert a.change("a", incarnation=2).check_serving("a", VLAN) is serving, "gossip has older metadata"
     view = a.gossip("b", **fault)
     assert [view.check_serving("b", each) for each in (VLAN, OTHER_VLAN)] == [serving, Serving.YES]
-    a.peers.set_own_metadata(MemberMetadata(abilities=int(ABILITIES)))
+    a.peers.set_own_metadata(MemberMetadata())
     assert getattr(a.gossip("b"), field) == getattr(healthy, field)
 
 
@@ -56,7 +56,7 @@ def test_a_speaker_serves_nothing_without_its_quorum_or_its_gossip_address(quoru
 
 def test_a_member_of_another_program_does_not_count_as_one_of_criers_speakers():
     view = Viewer().change("c", meta=None)
-    assert (view.abilities.keys(), view.connectivity) == ({"a", "b"}, Connectivity(2, 2))
+    assert (view.crier_speakers, view.connectivity) == ({"a", "b"}, Connectivity(2, 2))
 
 
 def test_a_node_has_persistence_while_its_speaker_says_so():
@@ -86,7 +86,7 @@ def test_a_member_is_known_until_gossip_removes_it(state):
     a.gossip("b", state, unable=(VLAN,), stopping=True)
     assert a.run(1.0).macs["b"].macs == (find_target("b", 0).mac, find_target("b", 1).mac)
     view = a.remove("b")
-    for known in (view.members, view.macs, view.abilities, view.unable, view.record_keepers, view.down):
+    for known in (view.members, view.macs, view.crier_speakers, view.unable, view.record_keepers, view.down):
         assert "b" not in known
 
 

@@ -9,7 +9,7 @@ from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Link, Subnet
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.peers import metadata
-from speaker.dataplane.peers.metadata import ABILITIES, MemberMetadata
+from speaker.dataplane.peers.metadata import MemberMetadata
 from speaker.dataplane.peers.pinger import PingReply, Target
 from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.dataplane.peers.view import Peers, PeerView, PingNode
@@ -39,7 +39,7 @@ class Viewer:
         self.port_reply = PingReply.ECHO
         self.pings: list[PingNode] = []
         """The pings of the last `run`."""
-        self.peers.set_own_metadata(MemberMetadata(abilities=int(ABILITIES)))
+        self.peers.set_own_metadata(MemberMetadata())
         for name in f"a{names}":
             self.gossip(name)
 
@@ -48,9 +48,9 @@ class Viewer:
         return self.peers.refresh(self.now) if self.peers.is_outdated else self.peers.view
 
     def gossip(self, name: str, state: State = State.ALIVE, *, can: int = 0, **fields) -> PeerView:
-        """Report a member with further abilities, and with the given fields of `MemberMetadata`."""
+        """Report a member with these abilities, and with the given fields of `MemberMetadata`."""
         addresses, macs = zip(*(find_target(name, lan) for lan in (0, 1)), strict=True)
-        fields = {"macs": macs, "addresses": addresses, "abilities": int(ABILITIES | can), **fields}
+        fields = {"macs": macs, "addresses": addresses, "abilities": int(can), **fields}
         self.members[name] = Node(
             name,
             f"10.0.0.{ord(name)}",

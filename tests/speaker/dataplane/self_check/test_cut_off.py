@@ -45,7 +45,7 @@ class Speaker:
         apply_state(self.ownership, DesiredState(2, tuple(vips)), 0.0)
         self.monitor = VipMonitor(name, 60.0, random.Random(name))  # queries each VIP once in 60 s
         self.tests = OwnNodeTests(self.ownership, self.monitor)
-        self.peer_protocol = PeerProtocol(self.ownership, Peers(name, {}.get, 0.0), random.Random(0))
+        self.peer_protocol = PeerProtocol(self.ownership, Peers(name, {}.get, 0.0))
         self.peer_protocol.vip_text_by_bytes = {ip_to_bytes(vip): vip for vip in owners}
 
 
@@ -111,7 +111,7 @@ def test_a_node_in_the_wrong_vlan_is_cut_off_until_its_port_is_corrected(owners:
     lan = Lan("abc", owners)
     assert lan.run(90, "abc") == ""
     assert lan.run(90, "a", "bc") == "a"
-    assert lan.speakers["a"].tests.faulty_networks == (NETWORK,), "for older speakers"  # they read only this
+    assert lan.speakers["a"].tests.faulty_networks == (NETWORK,)
     assert lan.run(15, "abc") == ""
     assert lan.speakers["a"].tests.faulty_networks == ()
 

@@ -61,7 +61,6 @@ class OneSpeaker:
                 *(name, "", 0, "alive", name not in away + crashed),
                 away=name in away + crashed,
                 crashed=name in crashed,
-                obeys_verdicts=True,
             )
             for name in self.nodes
         )

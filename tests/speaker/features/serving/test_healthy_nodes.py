@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from speaker.dataplane.peers import metadata
 from speaker.features.serving.damping import PERIOD
 from speaker.ipc.availability import Serving
 from tests.speaker.features.serving.world import World
@@ -113,17 +112,6 @@ def test_what_can_give_no_evidence_gets_no_syns(size, fields):
     world = World(size).add("web", **fields)
     world.node_loss["n0"] = 1.0
     world.run(4.0)
-    assert not world.syns
-
-
-def test_nothing_is_tested_beside_speakers_that_ignore_verdicts(monkeypatch):
-    world = World()
-    monkeypatch.setattr(metadata, "ABILITIES", metadata.ABILITIES & ~metadata.Ability.OBEYS_VERDICTS)
-    world.set_fault("n2", Serving.YES)  # publishes its metadata
-    world.without_api = {"n2"}  # so that it does not publish them again
-    monkeypatch.undo()
-    world.node_loss["n0"] = 1.0
-    world.add("web").run(3.0)
     assert not world.syns
 
 
