@@ -18,7 +18,7 @@ from typing import Any, Final
 import yaml
 
 from bgp_lite.host.health_checks import CommandCheck
-from crier.ops.settings.flags import SettingsError, flag_names, undo_typographic_dashes
+from crier.ops.settings.flags import SettingsError, flag_names
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Output
 from crier_cli.common.parsers import make_parser
@@ -38,7 +38,7 @@ IMAGE_PYTHON: Final = "/usr/bin/python3.11"
 
 def main(argv: list[str]) -> int:
     parser = make_parser("manifest")
-    options, flags = parser.parse_known_args(undo_typographic_dashes(argv))
+    options, flags = parser.parse_known_args(argv)
     is_pod = options.kind == "api-server"
     given = flag_names(argv)
     # Refuse the flag that belongs to the other kind of manifest.

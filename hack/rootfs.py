@@ -44,10 +44,10 @@ OPTIMIZED: Final = (
 DEBIAN: Final = (
     "base-files", "netbase", "libc6", "libgcc-s1", "libssl3", "zlib1g", "libexpat1", "libffi8", "libbz2-1.0",
     "liblzma5", "libuuid1", "python3.11-minimal", "libpython3.11-minimal", "libpython3.11-stdlib",
-    "libbpf1", "libelf1", "gcc-12-base",
+    "libbpf1", "libelf1", "libstdc++6", "gcc-12-base",
 )  # fmt: skip
 """Debian packages in the image: Python, libbpf, and the libraries that they and the wheels link to (ldd).
-gcc-12-base has the licence of libgcc."""
+gcc-12-base has the licence of libgcc and libstdc++."""
 
 UNUSED: Final = (
     # documentation, translations, character sets of other systems; /usr/share/doc/*/copyright stays

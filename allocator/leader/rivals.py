@@ -18,7 +18,6 @@ import msgspec
 
 from allocator.settings import Settings
 from crier.kube.model.wire import MetaWire, ObjectDecoder
-from crier.ops.settings.flags import undo_typographic_dashes
 
 EXIT_GRACE_PERIOD: Final = 5.0
 """Seconds for which a process may outlive its pod.  MetalLB's pod has no grace period, so the API server
@@ -94,9 +93,7 @@ def _read_flags(command: Sequence[str]) -> dict[str, str]:
 
     The parser of our settings would refuse the flags of other versions.
     """
-    words = undo_typographic_dashes(
-        word for part in command for word in part.split()
-    )  # a part may be a shell script
+    words = [word for part in command for word in part.split()]  # a part may be a shell script
     flags = {}
     for word, following in zip_longest(words, words[1:], fillvalue=""):
         if match := re.fullmatch(r"--?([^=]+)(?:=(.*))?", word):

@@ -40,7 +40,7 @@ from bgp_lite.cli.announce_flags import (
 from bgp_lite.cli.health import Watcher
 from bgp_lite.cli.report import Report, report_change, report_problem
 from bgp_lite.cli.routes import Routes, Service, read_path
-from bgp_lite.cli.text import LINE_END, encoding
+from bgp_lite.cli.text import LINE_END
 from bgp_lite.config import PeerConfig
 from bgp_lite.driver.endpoints import canonical
 from bgp_lite.driver.listener import Listener
@@ -282,7 +282,7 @@ async def _end_sessions(
 
 async def _read_stdin() -> AsyncIterator[str]:
     """Yield what arrives on stdin, and a newline at its end, which the last line may lack."""
-    decoder = None
+    decoder = codecs.getincrementaldecoder("utf-8")("replace")
     while sys.stdin is not None:  # otherwise the descriptor 0 belongs to something else
         with suppress(OSError):  # regular files are always readable, and the kernel refuses to watch them
             await anyio.wait_readable(0)
@@ -291,7 +291,6 @@ async def _read_stdin() -> AsyncIterator[str]:
             data = os.read(0, READ)
         except OSError:
             return
-        decoder = decoder or codecs.getincrementaldecoder(encoding(data))("replace")
         yield decoder.decode(data) if data else decoder.decode(b"", final=True) + "\n"
         if not data:
             return

@@ -33,7 +33,7 @@ BGP_PORT: Final = 179
 EPILOG: Final = """\
 FILE is a capture (pcap or pcapng), or a text with messages.  Without FILE, the command reads standard input.
 
-In a text, each line has complete messages in hexadecimal.  Dumps of Wireshark, tcpdump -x, xxd and hexdump
+In a text, each line has complete messages in hexadecimal.  Dumps of Wireshark, tcpdump -x and xxd
 are read, too, with or without the headers of Ethernet, IP and TCP.
 
 Exit status: 0 if all messages were decoded, 1 if some were not, 2 if the input could not be read.
@@ -97,12 +97,7 @@ def _from_text(file: io.BufferedReader, *, has_name: bool) -> Iterator[dict[str,
         segment = None if data.startswith(MARKER) else pcap.find_datagram(data, pcap.TCP)
         return list(messages(segment.payload if segment else data))
 
-    def is_whole(data: bytes) -> bool:
-        return not any("error" in message for message in decode(data))
-
-    # `is_whole` tells where a packet of several lines ends.  With `has_name`, a file that does not begin with
-    # hex digits raises PcapError.
-    for packet_or_error in hexdump.read(file, is_whole, has_name=has_name):
+    for packet_or_error in hexdump.read(file, has_name=has_name):
         if isinstance(packet_or_error, str):
             yield {"error": packet_or_error}
         else:

@@ -1,11 +1,10 @@
-"""Reads text as editors save it: UTF-8 or UTF-16, with or without a byte order mark, with any line ends.
+"""Reads text as editors save it: UTF-8, with or without a byte order mark, with any line ends.
 
 The command `announce` uses it for stdin, and for the TCP MD5 key in `--password-file`.
 """
 
 from __future__ import annotations
 
-import codecs
 import re
 import sys
 from pathlib import Path
@@ -17,26 +16,20 @@ MAX_PASSWORD_FILE: Final = 1 << 16
 LINE_END: Final = re.compile(r"\r\n?|\n")
 
 
-def encoding(start: bytes) -> str:
-    """Return the encoding of a text that begins with these bytes."""
-    return "utf-16" if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-
-
 def read_password(file: Path) -> bytes:
     """Return the line of a file that is no comment.  A single line is never a comment.  Raises UsageError."""
     try:
         with file.open("rb") as opened:
             data = opened.read(MAX_PASSWORD_FILE)
-        lines = [line for line in LINE_END.split(data.decode(encoding(data))) if line.strip()]
     except OSError as problem:
         raise UsageError(f"--password-file {file}: {problem.strerror}") from None
-    except UnicodeDecodeError:
-        # The file is no text, so its bytes are the key.
-        return data.rstrip(b"\r\n")
+    if b"\0" in data:
+        raise UsageError(f"--password-file {file}: this is no plain text; save it as UTF-8")
+    lines = [line for line in LINE_END.split(data.decode("utf-8-sig", "surrogateescape")) if line.strip()]
     if len(lines) > 1:
         lines = [line for line in lines if not line.lstrip().startswith("#")]
     if len(lines) != 1:
         raise UsageError(f"--password-file {file}: {len(lines)} lines with a password; it must have one")
     if lines[0] != lines[0].strip():  # some routers allow this
         print(f"--password-file {file}: the blanks around the password are part of it", file=sys.stderr)
-    return lines[0].encode()
+    return lines[0].encode("utf-8", "surrogateescape")

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import threading
@@ -74,11 +73,6 @@ class AnonymousAccess:
         return False
 
 
-def decode_text(data: bytes) -> str:
-    """Decode a text file in UTF-8 or UTF-16, which PowerShell writes. Raises ValueError."""
-    return data.decode(json.detect_encoding(data))
-
-
 class TokenFile:
     """A file with a token that another program replaces regularly, for example the kubelet."""
 
@@ -103,7 +97,7 @@ class TokenFile:
 
     def _read(self) -> str:
         try:
-            token = decode_text(self._path.read_bytes()).strip()
+            token = self._path.read_text(encoding="utf-8-sig").strip()
         except (OSError, ValueError) as problem:
             why = problem if isinstance(problem, OSError) else "not a token"  # never log its content
             raise NoCredentials(f"{self._path}: {why}") from None

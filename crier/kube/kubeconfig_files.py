@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import copy
-import json
 import os
 import shlex
 from collections.abc import Iterable
@@ -14,7 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 import yaml
 
-from crier.kube.access import NoCluster, decode_text
+from crier.kube.access import NoCluster
 from crier.kube.model.distributions import DISTRIBUTIONS
 from crier.kube.tls import Pem
 
@@ -169,10 +168,4 @@ def read_document(data: bytes) -> Any:
 
     Raises ValueError or yaml.YAMLError if the file is invalid.
     """
-    text = decode_text(data)
-    if text.lstrip().startswith("{"):
-        try:
-            return json.loads(text)
-        except ValueError:
-            pass  # YAML can begin like this, too
-    return next(iter(yaml.safe_load_all(text)), None) or {}
+    return next(iter(yaml.load_all(data, yaml.CSafeLoader)), None) or {}

@@ -6,7 +6,7 @@ and read the community 64512:10 as a number.
 
 from __future__ import annotations
 
-import codecs
+import json
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -104,14 +104,13 @@ def _invalid(text: str, line: int, cause: str, fix: str) -> Unreadable:
 def _decode(data: bytes) -> str:
     if len(data) > MAX_BYTES:
         raise Unreadable(1, f"the file has more than {MAX_BYTES >> 20} MiB", "split it")
-    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
     try:
-        text = data.decode(encoding)
+        text = data.decode(json.detect_encoding(data))
     except UnicodeDecodeError as problem:
         line = data.count(b"\n", 0, problem.start) + 1
-        raise Unreadable(line, f"the text is not {encoding.upper()}", "save the file as UTF-8") from None
+        raise Unreadable(line, "the text is not UTF-8", "save the file as UTF-8") from None
     # Files that were joined have a byte order mark each.  JSON documents need no --- between them.
-    text = re.sub(r"\r\n?", "\n", text).removeprefix("\ufeff").replace("\n\ufeff", "\n")
+    text = re.sub(r"\r\n?", "\n", text).replace("\n\ufeff", "\n")
     return text.replace("}\n{", "}\n--- {") if text.startswith("{") else text
 
 

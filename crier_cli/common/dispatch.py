@@ -15,7 +15,6 @@ from itertools import pairwise
 from typing import Any
 
 import crier
-from crier.ops.settings.flags import undo_typographic_dashes
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.flags import FLAGS_WITH_VALUE
 from crier_cli.common.parsers import BUILDERS, make_parser
@@ -70,7 +69,7 @@ def _run(arguments: list[str]) -> int:
     # A shell has started this process to complete a word.  `complete_line` prints the choices, and exits.
     if "_ARGCOMPLETE" in os.environ:
         module_of("completion").complete_line()
-    subcommand, rest = split_subcommand(undo_typographic_dashes(arguments))
+    subcommand, rest = split_subcommand(arguments)
     if arguments[:1] == ["--version"]:
         write(sys.stdout, f"{crier.__version__}\n")
         return Exit.OK

@@ -28,7 +28,7 @@ from memberlist.wire.stream import Reader
 EPILOG: Final = """\
 FILE is a capture (pcap or pcapng), or a text with packets.  Without FILE, the command reads standard input.
 
-In a text, each line has a packet in hexadecimal.  Dumps of Wireshark, tcpdump -x, xxd and hexdump are read,
+In a text, each line has a packet in hexadecimal.  Dumps of Wireshark, tcpdump -x and xxd are read,
 too, with or without the headers of Ethernet, IP and UDP.  With --stream, a packet is all that one side of a
 TCP connection has sent.
 
@@ -117,11 +117,7 @@ def _from_text(file: io.BufferedReader, wire: Wire, args: argparse.Namespace) ->
         datagram = pcap.find_datagram(data, pcap.UDP)
         return decode_packet(datagram.payload if datagram else data, wire, any_label=any_label)
 
-    def is_whole(data: bytes) -> bool:
-        return not decode(data).keys() & {"error", "problems"}
-
-    # `is_whole` tells the reader whether each line is a packet, or several lines make one.
-    for packet_or_error in hexdump.read(file, is_whole, has_name=args.file not in (None, "-")):
+    for packet_or_error in hexdump.read(file, has_name=args.file not in (None, "-")):
         yield {"error": packet_or_error} if isinstance(packet_or_error, str) else decode(packet_or_error)
 
 

@@ -230,9 +230,15 @@ def test_the_name_of_a_service_has_no_password() -> None:
     assert table.services[0].name == "http://***@db:80/"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_password_in_utf_16_is_refused_instead_of_misread(tmp_path: FilePath) -> None:
+    (tmp_path / "file").write_text("secret", encoding="utf-16")
+    with pytest.raises(UsageError, match="save it as UTF-8"):
+        read_password(tmp_path / "file")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-async def test_passwords_and_routes_are_read_in_any_encoding_and_with_any_line_ends(
+async def test_passwords_and_routes_are_read_with_a_byte_order_mark_and_with_any_line_ends(
     encoding: str, end: str, tmp_path: FilePath, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "file"

@@ -17,7 +17,6 @@ import yaml
 
 from crier_cli import manifest
 from crier_cli.common.exit_status import Exit
-from crier_cli.main import main
 from lab.kube import KubePrograms, start_kube
 from speaker.standalone.settings import parse
 
@@ -86,11 +85,6 @@ def test_only_a_unit_with_a_command_has_all_privileges_of_root(
     options = {line.partition("=")[0] for line in capsys.readouterr().out.splitlines()}
     limits = {"CapabilityBoundingSet", "NoNewPrivileges", "ProtectHome", "ProtectSystem"}
     assert options & {*limits, "User"} == ({"User"} if check.startswith("/") else limits)
-
-
-def test_an_en_dash_before_a_flag_counts_as_two_hyphens(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["manifest", "systemd", *(flag.replace("--", "\u2013") for flag in FLAGS)]) == Exit.OK
-    assert f" {' '.join(FLAGS)} " in capsys.readouterr().out
 
 
 def test_a_check_on_several_lines_stays_on_one_line_of_the_unit(capsys: pytest.CaptureFixture[str]) -> None:

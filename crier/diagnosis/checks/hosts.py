@@ -12,7 +12,7 @@ the fault causes.  `merge_findings` joins the equal findings of several nodes or
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -194,7 +194,7 @@ def _check_exclusions(host: HostDocument, remedy: Remedy) -> Iterator[Finding]:
         yield Finding("error", f"the speaker cannot start again: {why}", remedy, grade="seen")
     names = [interface.name for interface in host.interfaces if interface.name != "lo"]
     excluded = list(_compile(host.exclude_l2))
-    used = [name for name in names if not any(pattern.search(name) for pattern in excluded)]
+    used = [name for name in names if not any(matches(name) for matches in excluded)]
     if names and not used:
         text = f"announces on no interface, because all are excluded ({short_list(names)})"
         yield Finding("error", text, remedy, grade="follows", explains=Symptom.NO_ARP_REPLY)
@@ -203,7 +203,7 @@ def _check_exclusions(host: HostDocument, remedy: Remedy) -> Iterator[Finding]:
         yield Finding("hint", text, remedy, grade="follows")
 
 
-def _compile(patterns: tuple[str, ...]) -> Iterator[re.Pattern[str]]:
+def _compile(patterns: tuple[str, ...]) -> Iterator[Callable[[str], bool]]:
     for text in patterns:
         with suppress(ValueError):  # the speaker's document is input like any other
             yield go_regexp.compile_pattern(text)

@@ -22,7 +22,6 @@ from __future__ import annotations
 import argparse
 import dataclasses
 import functools
-import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -268,9 +267,7 @@ def parse(
     setting is missing or invalid, and SystemExit after `--help` and `--version`.
     """
     flags = declared(settings)
-    given, rest = _parser(program, settings.__doc__ or "", flags.values()).parse_known_args(
-        undo_typographic_dashes(argv)
-    )
+    given, rest = _parser(program, settings.__doc__ or "", flags.values()).parse_known_args(argv)
     if rest:
         reason = "unknown flag" if rest[0].startswith("-") else "the program takes flags only"
         raise SettingsError(f"{rest[0].partition('=')[0][:80]}: {reason}")
@@ -281,18 +278,9 @@ def parse(
     return settings(**values)
 
 
-def undo_typographic_dashes(argv: Iterable[str]) -> list[str]:
-    """Return the arguments with `--` for the long dash that many editors and chats make of it."""
-    return [re.sub("^[\u2010-\u2015\u2212]+(?=[a-z])", "--", argument) for argument in argv]
-
-
 def flag_names(argv: Iterable[str]) -> set[str]:
     """Return the names of the flags in a command line, without dashes."""
-    return {
-        argument.lstrip("-").partition("=")[0]
-        for argument in undo_typographic_dashes(argv)
-        if argument.startswith("-")
-    }
+    return {argument.lstrip("-").partition("=")[0] for argument in argv if argument.startswith("-")}
 
 
 def declared(settings: type[Any]) -> dict[str, Flag]:

@@ -7,6 +7,7 @@ the flag for MetalLB's manifests.
 
 from __future__ import annotations
 
+import difflib
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -66,19 +67,8 @@ def _find_meant(variable: str, flags: list[Flag]) -> str:
         return ""
     spellings = {_simplify(flag.name): flag.env or flag.name for flag in flags}
     spellings |= {_simplify(flag.env.partition("_")[2]): flag.env for flag in flags if flag.env}
-    name = _simplify(found[2])
-    if not any(_shares_enough_letters(name, each) for each in spellings):
-        return ""  # as for the variables that Kubernetes and the speaker itself set
-    import difflib  # only a mistake needs its memory
-
-    similar = difflib.get_close_matches(name, spellings, n=1, cutoff=_SIMILAR)
+    similar = difflib.get_close_matches(_simplify(found[2]), spellings, n=1, cutoff=_SIMILAR)
     return spellings[similar[0]] if similar else ""
-
-
-def _shares_enough_letters(one: str, other: str) -> bool:
-    """Return False if difflib cannot find these names similar."""
-    shared = sum(min(one.count(letter), other.count(letter)) for letter in set(one))
-    return 2 * shared >= _SIMILAR * (len(one) + len(other))
 
 
 def _simplify(name: str) -> str:

@@ -143,7 +143,7 @@ class Excluded:
         self._patterns = [go_regexp.compile_pattern(pattern) for pattern in patterns]
 
     def __contains__(self, name: str) -> bool:
-        return any(pattern.search(name) for pattern in self._patterns)
+        return any(matches(name) for matches in self._patterns)
 
 
 class LinkTable:

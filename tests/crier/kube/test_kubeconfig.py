@@ -120,7 +120,7 @@ def test_impersonation(home: Path) -> None:
     ]
 
 
-@pytest.mark.parametrize("content", [f"{SECRET}\n", f"\r\n{SECRET}\r\n", f"{SECRET}\n".encode("utf-16")])
+@pytest.mark.parametrize("content", [f"{SECRET}\n", f"\r\n{SECRET}\r\n", f"{SECRET}\n".encode("utf-8-sig")])
 def test_a_token_file_that_ends_with_a_newline(content: str | bytes, home: Path) -> None:
     (home / "token").write_bytes(content.encode() if isinstance(content, str) else content)
     (home / "config").write_text(yaml.safe_dump(kubeconfig(tokenFile="token")))

@@ -1,9 +1,8 @@
 """Tests that `bgp_lite decode` and `memberlist decode` read packets in the forms in which people copy them.
 
 `bgp_lite` and `memberlist` are the `main` functions of both commands.  `FORMS` has a function for each form,
-such as Wireshark's or xxd's, which prints bytes as that program does.  `hexdump.read(file, is_whole)` yields
-each packet or an error text; `is_whole` says whether bytes are a complete packet, to decide if lines of bare
-digits belong together.  Exit status 1 means a bad packet, and 2 an unusable file or command line.
+such as Wireshark's or xxd's, which prints bytes as that program does.  `hexdump.read(file)` yields each
+packet or an error text.  Exit status 1 means a bad packet, and 2 an unusable file or command line.
 """
 
 from __future__ import annotations
@@ -46,8 +45,8 @@ def as_characters(raw: bytes) -> str:
     return "".join(chr(byte) if 0x20 <= byte < 0x7F else "." for byte in raw)
 
 
-def dump(data: bytes, offset: str, width: int = 1, *, characters: str = "{}", end: str = "") -> str:
-    """Format a dump in groups of `width` bytes, with formats for offset, ASCII column and final length."""
+def dump(data: bytes, offset: str, width: int = 1, *, characters: str = "{}") -> str:
+    """Format a dump in groups of `width` bytes, with formats for the offset and the ASCII column."""
     lines = []
     for at in range(0, len(data), 16):
         part = data[at : at + 16]
@@ -56,39 +55,16 @@ def dump(data: bytes, offset: str, width: int = 1, *, characters: str = "{}", en
         lines.append(
             f"{offset.format(at)}{groups:<{column}} {characters.format(as_characters(part))}".rstrip()
         )
-    return "\n".join([*lines, end.format(len(data))]) + "\n"
-
-
-def swap_byte_pairs(data: bytes) -> bytes:
-    """Return the bytes in the order in which hexdump prints them."""
-    padded = data + bytes(len(data) % 2)
-    return b"".join(padded[i : i + 2][::-1] for i in range(0, len(padded), 2))
+    return "\n".join(lines) + "\n"
 
 
 FORMS: dict[str, Callable[[bytes], str]] = {
     "digits": bytes.hex,
-    "upper case, with a mark and an invisible space": lambda data: f"\ufeff\u200b{data.hex().upper()}\r\n",
+    "upper case, with a byte order mark": lambda data: f"\ufeff{data.hex().upper()}\r\n",
     "spaces": lambda data: data.hex(" "),
     "colons": lambda data: data.hex(":"),
-    "colons without zeros": lambda data: ":".join(f"{byte:x}" for byte in data),
-    "dashes": lambda data: data.hex("-"),
-    "0x": lambda data: f"0x{data.hex()}",
-    "0x for each byte": lambda data: " ".join(f"0x{byte:02x}" for byte in data),
-    "quotes": lambda data: f'"{data.hex()}"',
     "Wireshark, hex dump": lambda data: dump(data, "{:04x}  ", characters=""),
     "Wireshark, hex and ASCII": lambda data: dump(data, "{:04x}  ", characters="  {}"),
-    "Wireshark, C array": lambda data: (
-        f"static const unsigned char pkt1[{len(data)}] = {{\n"
-        + ",\n".join(
-            ", ".join(f"0x{byte:02x}" for byte in data[at : at + 8])
-            + f" /* {as_characters(data[at : at + 8])} */"
-            for at in range(0, len(data), 8)
-        )
-        + "\n};\n"
-    ),
-    "Wireshark, escaped string": lambda data: " \\\n".join(
-        '"' + "".join(f"\\x{byte:02x}" for byte in data[at : at + 16]) + '"' for at in range(0, len(data), 16)
-    ),
     "tcpdump -x": lambda data: (
         f"08:00:00.000000 IP 192.0.2.1.179 > 192.0.2.2.179: length {len(data)}\n"
         + dump(data, "\t0x{:04x}:  ", 2, characters="")
@@ -96,12 +72,6 @@ FORMS: dict[str, Callable[[bytes], str]] = {
     ),
     "tcpdump -X": lambda data: dump(data, "\t0x{:04x}:  ", 2, characters=" {}"),
     "xxd": lambda data: dump(data, "{:08x}: ", 2),
-    "xxd -p": lambda data: "\n".join(data[at : at + 30].hex() for at in range(0, len(data), 30)),
-    "hexdump -C": lambda data: dump(data, "{:08x}  ", characters=" |{}|", end="{:08x}"),
-    "hexdump": lambda data: dump(swap_byte_pairs(data), "{:07x} ", 2, characters="", end="{:07x}").replace(
-        f"{len(swap_byte_pairs(data)):07x}", f"{len(data):07x}"
-    ),
-    "od -t x1": lambda data: dump(data, "{:07o} ", characters="", end="{:07o}"),
 }
 
 
@@ -120,9 +90,7 @@ def assert_decodes(
 def test_both_decoders_read_what_people_copy(
     data: bytes, form: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    text = FORMS[form](data)
-    for encoding in ("utf-8", "utf-16"):
-        assert_decodes(data, text.encode(encoding), capsys, monkeypatch)
+    assert_decodes(data, FORMS[form](data).encode(), capsys, monkeypatch)
 
 
 @pytest.mark.parametrize("data", [UPDATE, NACK], ids=["BGP", "gossip"])
@@ -147,12 +115,12 @@ def test_several_dumps_are_several_packets(
     assert len(capsys.readouterr().out.splitlines()) == 3
 
 
-@pytest.mark.parametrize("gap", [[], ["*"]])  # hexdump and od print `*` for repeated lines
+@pytest.mark.parametrize("gap", [[], ["*"]])  # `xxd -a` prints `*` for repeated lines
 def test_a_dump_with_a_missing_line_says_so(gap: list[str]) -> None:
     lines = dump(UPDATE, "{:04x}  ").splitlines()
     file = io.BufferedReader(io.BytesIO("\n".join([lines[0], *gap, lines[2]]).encode()))
-    decoded = list(hexdump.read(file, lambda _: True))
-    assert decoded == [UPDATE[:16], "bytes are missing before offset 0020", UPDATE[32:48]]
+    decoded = list(hexdump.read(file))
+    assert decoded == [UPDATE[:16], "bytes are missing before offset 0020"]
 
 
 def test_digits_in_an_argument_may_be_longer_than_a_file_name() -> None:
@@ -163,13 +131,12 @@ def test_digits_in_an_argument_may_be_longer_than_a_file_name() -> None:
 @given(st.binary(min_size=9, max_size=70), st.sampled_from(sorted(FORMS)))
 def test_any_packet_is_read_from_any_form(data: bytes, form: str) -> None:
     file = io.BufferedReader(io.BytesIO(FORMS[form](data).encode()))
-    assert list(hexdump.read(file, lambda raw: raw == data)) == [data]
+    assert list(hexdump.read(file)) == [data]
 
 
-@example(b"0000000 6162 63")  # hexdump's words, cut off
 @given(st.binary(max_size=200) | st.text(max_size=200).map(lambda text: text.encode("utf-8", "replace")))
 def test_any_input_is_read_or_refused(data: bytes) -> None:
-    for decoded in hexdump.read(io.BufferedReader(io.BytesIO(data)), lambda _: False):
+    for decoded in hexdump.read(io.BufferedReader(io.BytesIO(data))):
         assert decoded
 
 
@@ -183,7 +150,7 @@ def test_both_decoders_have_the_same_messages_and_statuses(
     file = tmp_path / "file"
     for content, text in (
         (b"", "the file is empty"),
-        (b"by no means", "the file is neither a capture (pcap, pcapng) nor hexadecimal text"),
+        (b"by no means", "the file is neither a capture (pcap, pcapng) nor hexadecimal text in UTF-8"),
         (b"\xa1\xb2\xc3\xd4x", "this is no pcap file"),
     ):
         file.write_bytes(content)

@@ -84,10 +84,14 @@ def test_an_error_names_the_flag_or_variable(argv: list[str], environ: dict[str,
     assert str(caught.value) == message
 
 
-def test_an_en_dash_or_em_dash_counts_as_two_hyphens() -> None:
+def test_an_en_dash_is_refused() -> None:
     """Editors and chats turn a pasted `--` into such a dash."""
-    assert parse(["\u2013name=x", "\u2014count", "5"]).count == 5
-    assert flags.flag_names(["--lb-class", "vip", "\u2013web-port=1", "-fast"]) == {
+    with pytest.raises(flags.SettingsError, match="\u2013name: the program takes flags only"):
+        parse(["\u2013name=x"])
+
+
+def test_flag_names_have_no_dashes_and_no_values() -> None:
+    assert flags.flag_names(["--lb-class", "vip", "--web-port=1", "-fast"]) == {
         "lb-class",
         "web-port",
         "fast",

@@ -39,17 +39,18 @@ NAMES = ("docker0", "DOCKER1", "eth0", "Eth1", "br-1a2b", "bond0.12", "a{2}", "x
     ],
 )
 def test_a_pattern_selects_what_it_selects_in_go(pattern: str, selected: list[str]) -> None:
-    compiled = go_regexp.compile_pattern(pattern)
-    assert [name for name in NAMES if compiled.search(name)] == selected
+    matches = go_regexp.compile_pattern(pattern)
+    assert [name for name in NAMES if matches(name)] == selected
 
 
-@pytest.mark.parametrize(
-    "pattern", ["(", ")", "(?i))(", "[", "[]", "*", "[[:foo:]]", "[b-a]", "(?z)", r"\p{Greek}"]
-)
+@pytest.mark.parametrize("pattern", ["(", ")", "(?i))(", "[", "[]", "*", "[[:foo:]]", "[b-a]", "(?z)"])
 def test_an_invalid_pattern_is_refused(pattern: str) -> None:
-    """The last pattern is valid in Go, but Unicode scripts are not supported."""
-    with pytest.raises(ValueError, match=r"is not a regular expression|only categories"):
+    with pytest.raises(ValueError, match="is not a regular expression"):
         go_regexp.compile_pattern(pattern)
+
+
+def test_the_name_of_an_interface_need_not_be_utf_8() -> None:
+    assert go_regexp.compile_pattern("^veth")(b"veth\xff".decode("utf-8", "surrogateescape"))
 
 
 @given(st.text(alphabet="ab(?i)|[]:^-\\{}2,*+.pLxQEzn", max_size=20))

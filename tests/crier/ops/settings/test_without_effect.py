@@ -6,8 +6,6 @@ flags of MetalLB that Crier only accepts.  `standalone` is the speaker without K
 
 from __future__ import annotations
 
-import sys
-
 import pytest
 
 from allocator.settings import Settings, parse
@@ -37,8 +35,7 @@ def test_a_variable_that_is_nearly_one_of_ours(variable: str, meant: str) -> Non
     assert mistakes(**{variable: "true"}) == [f"the variable {variable} has no effect: write {meant}"]
 
 
-def test_the_variables_of_kubernetes_and_of_the_other_program_are_no_mistakes(monkeypatch) -> None:
-    monkeypatch.setitem(sys.modules, "difflib", None)  # every pod would pay for this import
+def test_the_variables_of_kubernetes_and_of_the_other_program_are_no_mistakes() -> None:
     names = "METALLB_WEBHOOK_SERVICE_PORT", "METALLB_WEBHOOK_SERVICE_SERVICE_HOST", "METALLB_BGP_TYPE", "PORT"
     assert mistakes(**dict.fromkeys(names, "1")) == []
     own = dict.fromkeys(("CRIER_BPF_PROGRAM", "CRIER_HEALTH_FD"), "1")
