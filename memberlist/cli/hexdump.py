@@ -65,7 +65,8 @@ def read(file: io.BufferedReader, *, has_name: bool = False) -> Iterator[bytes |
             raise PcapError(_ONLY_SUMMARIES)
         kind = "neither a capture (pcap, pcapng) nor hexadecimal text in UTF-8" if head else "empty"
         raise PcapError(f"the file is {kind}")
-    return _read_packets(filter(None, map(_decode, iter(partial(file.readline, MAX_LINE), b""))))
+    lines = (line for part in iter(partial(file.readline, MAX_LINE), b"") for line in part.splitlines())
+    return _read_packets(filter(None, map(_decode, lines)))
 
 
 def _decode(line: bytes) -> str:

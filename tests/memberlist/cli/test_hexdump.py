@@ -123,6 +123,14 @@ def test_a_dump_with_a_missing_line_says_so(gap: list[str]) -> None:
     assert decoded == [UPDATE[:16], "bytes are missing before offset 0020"]
 
 
+@pytest.mark.parametrize("end", [b"\n", b"\r\n", b"\r"])
+def test_each_line_of_digits_is_a_packet(end: bytes) -> None:
+    assert list(hexdump.read(io.BufferedReader(io.BytesIO(b"0b81" + end + b"a553")))) == [
+        b"\x0b\x81",
+        b"\xa5S",
+    ]
+
+
 def test_digits_in_an_argument_may_be_longer_than_a_file_name() -> None:
     assert bgp_lite(["decode", UPDATE.hex() * 3]) == 0
 
