@@ -97,7 +97,7 @@ async def compare(old: Version, new: Version, runs: int) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--against", default="bbeea833", metavar="COMMIT")
+    parser.add_argument("--against", default="bb3150c", metavar="COMMIT")
     parser.add_argument("--runs", type=int, default=5)
     options = parser.parse_args()
     check_machine()

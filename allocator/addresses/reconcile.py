@@ -27,7 +27,7 @@ from allocator.addresses.allocate import ExpectsProbe, NewAddresses
 from allocator.addresses.assignment import Reservation
 from allocator.addresses.dhcp import LeaseKey
 from allocator.addresses.existing import ExistingAddresses
-from allocator.addresses.node_addresses import ReservedNodeAddresses
+from allocator.addresses.node_addresses import find_reserved_node_addresses
 from allocator.addresses.pending import PendingServices, explain_no_valid_pool
 from allocator.addresses.request import read_request
 from allocator.addresses.review import KeepWithoutPool, PassInput, ServiceReview
@@ -106,7 +106,6 @@ class Allocator:
         self._pending = PendingServices(namespace)
         self._to_recheck: set[str] = set()
         """The Services that the next pass must include, although they themselves have not changed."""
-        self._node_addresses = ReservedNodeAddresses()
         self._copies: Mapping[Address, str] = {}
         """The addresses that a program has put on a node, now or lately, each with that node."""
         self._lease_problems: Mapping[str, str] = {}
@@ -170,13 +169,13 @@ class Allocator:
         now: float,
     ) -> float:
         """Replace what is known about nodes and other hosts.  Return the Unix time of its next expiry."""
-        node_addresses = self._node_addresses.update(nodes.values(), leases, now)
+        node_addresses, next_expiry = find_reserved_node_addresses(nodes.values(), leases, now)
         self.set_node_addresses({**find_other_hosts(leases, peers), **node_addresses})
         subnets = chain.from_iterable(find_node_subnets(nodes, leases).values())
         taken = merge_unexpired_taken((lease.taken for lease in leases), now)
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
         self.set_suspect_addresses(find_pod_ranges(nodes.values()), subnet_addresses, taken)
-        return min([self._node_addresses.next_at, *map(taken_expires_at, taken.values())])
+        return min([next_expiry, *map(taken_expires_at, taken.values())])
 
     def set_node_addresses(self, node_addresses: Mapping[Address, AddressUser]) -> None:
         """Replace the addresses of nodes and other hosts.  The search for free addresses skips them."""

@@ -7,7 +7,7 @@ and the groups to move Services that share an address together.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from crier.election.shared_addresses import SharedAddresses
 
@@ -35,10 +35,6 @@ class VipIndex:
     def node_of(self, service: str) -> str:
         """Return the node of a Service; "" if it has none."""
         return self._nodes.get(service, "")
-
-    def list_placed_on(self, nodes: Collection[str]) -> list[str]:
-        """Return the Services on these nodes."""
-        return [service for service, node in self._nodes.items() if node in nodes] if nodes else []
 
     def addresses_of(self, service: str) -> tuple[str, ...]:
         return self._shared.addresses(service)

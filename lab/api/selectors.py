@@ -21,7 +21,7 @@ _EXISTS = re.compile(rf"\s*(!?)\s*({_KEY})\s*")
 
 
 def label_predicate(text: str) -> Predicate | None:
-    """Parse a selector such as `app=x,tier notin (a, b),!legacy`.  Return None if it selects all objects.
+    """Parse a selector such as `app=x,tier notin (a, b),!canary`.  Return None if it selects all objects.
 
     Raises:
         RefusedRequest: 400, the selector is malformed.

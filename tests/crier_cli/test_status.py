@@ -180,7 +180,7 @@ def test_a_speaker_that_has_just_started_may_still_be_joining() -> None:
 
 
 def test_addresses_without_any_report_are_one_problem() -> None:
-    """Older speakers do not say why no node may announce a Service."""
+    """No speaker says why no node may announce the Service."""
     state = cluster({f"s{n}": (f"10.20.30.{n}",) for n in range(9)}, l2_advertisements=())
     (problem,) = overview(state).problems
     assert (problem.about, str(problem.text)) == ("9 addresses of pool default", "no node may announce it")

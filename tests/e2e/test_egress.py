@@ -31,7 +31,6 @@ pytestmark = pytest.mark.system
 
 CLUSTER_IPS = ("10.96.0.1", "fd00:96::1")
 CUT = 2.0  # seconds for which a node is cut off
-FIRST_WITH_EGRESS = "4121519"  # the commit of the first release with egress
 HOLD_BACK_TIME = float(os.environ.get("CRIER_HOLD_BACK_TIME", "4"))  # seconds without the owner's speaker
 
 
@@ -262,7 +261,7 @@ def test_a_pod_behind_another_address_of_its_node_sees_the_pod(lab):
 
 
 def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
-    old, new = releases.programs(FIRST_WITH_EGRESS, tmp_path), lab.cluster.programs  # what speakers run
+    old, new = releases.programs(releases.RELEASES[-1], tmp_path), lab.cluster.programs  # what speakers run
     lab.cleanup.callback(setattr, lab.cluster, "programs", new)
     lab.cluster.programs = old
     for node in NODES:
@@ -284,12 +283,11 @@ def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
             answers |= lab.check(lab.open_calls([pod], 3))
 
 
-@pytest.mark.parametrize("release", [FIRST_WITH_EGRESS, pytest.param("a0bf7c2", marks=pytest.mark.long)])
-def test_new_connections_work_while_the_owners_new_speaker_is_held_back(lab, release, tmp_path):
+def test_new_connections_work_while_the_owners_new_speaker_is_held_back(lab, tmp_path):
     """The owner's BPF program forwards replies by source port, and learns no new ports without a speaker."""
     new = lab.cluster.programs
     lab.cleanup.callback(setattr, lab.cluster, "programs", new)
-    lab.cluster.programs = releases.programs(release, tmp_path)
+    lab.cluster.programs = releases.programs(releases.RELEASES[-1], tmp_path)
     for node in NODES:
         lab.restart_speaker(node)
     owner = lab.settle()

@@ -29,7 +29,6 @@ from tests.tools.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.system
 
-RELEASE_WITHOUT_THE_FEATURE = "a0bf7c2"  # a commit from before pools could list a node's address
 NODE_PORT = 8087
 """A port on which each node itself listens (no Kubernetes NodePort): that of the lab's backend process."""
 FOREIGN_PORT = 9099
@@ -102,7 +101,7 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
             await check_served_by_node(stage, addresses)
         stage.api.merge(service, {"spec": {"ports": ports}})
 
-        cluster.programs = releases.programs(RELEASE_WITHOUT_THE_FEATURE, tmp_path)
+        cluster.programs = releases.programs(releases.RELEASES[-1], tmp_path)
         await stage.replace_speaker("node-2")  # from now on, each restarted program is the old release
         await check_served_by_node(stage, addresses)
         await replace_controller(stage)

@@ -30,7 +30,7 @@ _AFFECTED_IMAGE: Final = re.compile(r":v?(1\.19\.[0-4])(?![0-9])")
 async def find_dropping_cilium(api: Api) -> str:
     """Return Cilium's version if it would cut a node off; else "".  Wait until the API responds.
 
-    The result is also "" if the RBAC role of an earlier Crier release forbids reading Cilium's objects.
+    The result is also "" if MetalLB's RBAC role forbids reading Cilium's objects.
     """
     try:
         return await read_with_retries(lambda: _read_version(api), "cilium_not_read")

@@ -2,15 +2,15 @@
 
 A speaker lists its node's present and former addresses in its Lease (`NodeFacts`).  The tests write it.
 `open_cluster` starts an in-process API server, and `open_controller` a controller.
-`update(nodes, leases, now)` returns the addresses that no Service may get.  `former` has the Unix time at
-which the node lost an address, which stays reserved for `FORMER_ADDRESS_GRACE_PERIOD`.
+`former` has the Unix time at which the node lost an address, which stays reserved for a grace period.
 """
 
 from __future__ import annotations
 
 from ipaddress import ip_address
+from math import inf
 
-from allocator.addresses.node_addresses import FORMER_ADDRESS_GRACE_PERIOD, ReservedNodeAddresses
+from allocator.addresses.node_addresses import FORMER_ADDRESS_GRACE_PERIOD, find_reserved_node_addresses
 from crier.kube import resources
 from crier.kube.model.addresses import Address
 from crier.kube.model.node import Node
@@ -26,14 +26,11 @@ NOW = 1_800_000_000.0
 
 
 def test_a_lost_address_is_reserved_for_ten_minutes() -> None:
-    reserved = ReservedNodeAddresses()
-    lease = NodeFacts(node="a", former={VIP: NOW})
-    assert reserved.update([], [lease], NOW + 1) == {VIP: NodeAddress("a", is_former=True)}
-    assert reserved.next_at == NOW + FORMER_ADDRESS_GRACE_PERIOD  # when `update` is due again
-    assert reserved.update([], [lease], NOW + FORMER_ADDRESS_GRACE_PERIOD) == {}
-    assert reserved.update([Node(name="b", internal_ips=(str(VIP),))], [lease], NOW) == {
-        VIP: NodeAddress("b")
-    }
+    find, leases = find_reserved_node_addresses, [NodeFacts(node="a", former={VIP: NOW})]
+    expiry = NOW + FORMER_ADDRESS_GRACE_PERIOD
+    assert find([], leases, NOW + 1) == ({VIP: NodeAddress("a", is_former=True)}, expiry)
+    assert find([], leases, expiry) == ({}, inf)
+    assert find([Node(name="b", internal_ips=(str(VIP),))], leases, NOW) == ({VIP: NodeAddress("b")}, inf)
 
 
 async def write_speaker_lease(cluster: Cluster, addresses: str, former: dict[Address, float]) -> None:

@@ -83,7 +83,7 @@ def test_a_dual_stack_service_needs_an_interface_for_each_address() -> None:
 
 
 def test_nodes_with_unknown_subnets_stay_candidates() -> None:
-    """Nodes c and d have no report, as with an older speaker."""
+    """Nodes c and d have no report, as with MetalLB's speaker."""
     assert set(decided({"a": "", "b": IN_V4}, V4).candidates) == set("bcd")
 
 

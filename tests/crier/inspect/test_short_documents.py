@@ -2,7 +2,7 @@
 
 If each speaker listed all VIPs and members, the bytes would grow with the square of the cluster.  So `crier`
 asks only the first `FULL_VIEW_SPEAKERS` (10) for everything, and the others for a short view, which has only
-the speaker's own part.  Older speakers ignore that.  `Speakers` builds the documents, `/status` and `/why`,
+the speaker's own part.  `Speakers` builds the documents, `/status` and `/why`,
 with the speaker's real code, and is also the reader's API and pod client.  `cut(a, b)` says whether a cannot
 reach b; `silent` speakers are dead.  `placed` pins each Service to a node, its owner (`placed_on`).
 """

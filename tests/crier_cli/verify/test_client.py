@@ -12,17 +12,22 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import IO
 
 import msgspec
 import pytest
 
+from crier_cli.verify import objects
 from crier_cli.verify.reports import Report, VipReport
+from tests.e2e.migration import releases
 from tests.speaker.lan import Station, lan
 
 pytestmark = pytest.mark.netns
 VIPS = ("10.77.0.200", "fd77::200")
-PYTHON = (sys.executable, "-m")
+PODS = (objects.backend_pod("a", "image"), objects.client_pod("a", "image", VIPS, 0.1, lan=True))
+ARGUMENTS = tuple(pod["spec"]["containers"][0]["command"][1:] for pod in PODS)
+"""Python's arguments in the backend's pod and in the client's."""
 
 
 def wait_for(log: IO[bytes], right: Callable[[VipReport], object]) -> Report:
@@ -64,11 +69,30 @@ def test_kube_proxy_may_have_given_the_vips_to_the_clients_node() -> None:
             assert {vip.macs for vip in report.vips.values()} == {(server.mac(),)}
 
 
+@pytest.mark.parametrize("older", ["command", pytest.param("image", marks=pytest.mark.system)])
+def test_the_pods_run_during_an_update_from_bb3150c(older: str, tmp_path: Path) -> None:
+    python, arguments = (sys.executable,), ARGUMENTS
+    if older == "command":
+        backend, client = ("-m", "crier.cli._verify.backend"), ("-m", "crier.cli._verify.client")
+        arguments = ((*backend, "80"), (*client, "--lan", "0.1", *VIPS))
+    else:
+        releases.unpack("bb3150c", tmp_path)
+        python = releases.python_in(tmp_path)
+    with lan(("client", "server")) as (client, server):
+        for address, bits in zip(VIPS, (24, 64), strict=True):
+            server.ip("address", "add", f"{address}/{bits}", "dev", "eth0", "nodad")
+        with running(client, server, python, arguments) as (log, _):
+            report = wait_for(log, lambda vip: not vip.error and vip.connected)
+            assert {vip.served_by for vip in report.vips.values()} == {(server.mac(),)}
+
+
 @contextmanager
-def running(client: Station, server: Station) -> Iterator[tuple[IO[bytes], subprocess.Popen[bytes]]]:
+def running(
+    client: Station, server: Station, python=(sys.executable,), arguments=ARGUMENTS
+) -> Iterator[tuple[IO[bytes], subprocess.Popen[bytes]]]:
     """Run the backend on the server and the test client on the client.  Yield its log, and the backend."""
-    serve = server.command(*PYTHON, "crier.cli._verify.backend", "80")
-    test = client.command(*PYTHON, "crier.cli._verify.client", "--lan", "0.1", *VIPS)
+    serve = server.command(*python, *arguments[0][:-1], "80")  # no Service translates the port here
+    test = client.command(*python, *arguments[1])
     with subprocess.Popen(serve) as backend, subprocess.Popen(test, stdout=subprocess.PIPE) as process:
         try:
             yield process.stdout, backend

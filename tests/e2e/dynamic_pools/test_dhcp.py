@@ -138,7 +138,7 @@ async def test_a_service_skips_each_address_of_another_host():
 
 
 @pytest.mark.long
-async def test_a_rollback_takes_no_address_of_another_host(tmp_path):
+async def test_a_rollback_and_an_update_keep_the_addresses(tmp_path):
     async with open_home(2) as home:
         for name in ("client", *home.lan.nodes):
             netns.set_sysctls(home.lan.host(name).netns, {"ipv6/conf/eth0/accept_ra": 2})
@@ -157,25 +157,8 @@ async def test_a_rollback_takes_no_address_of_another_host(tmp_path):
             for node in home.lan.nodes:
                 await home.replace_speaker(node)
 
-        def list_addresses():
-            return sorted(address for name in services for address in home.addresses(name))
-
-        async def list_announced():
-            statuses = [await home.cluster.status(node) for node in home.lan.nodes]
-            return {vip["address"] for status in statuses for vip in status["vips"]}
-
-        present = home.cluster.programs
-        # This old commit takes both entries literally: one IPv4 Service gets 0.0.0.0, and the other nothing.
-        await replace_programs(releases.programs("a0bf7c2", tmp_path))
-        await until(list_addresses, lambda found: found == ["0.0.0.0", "::200"])
-        fixed = {*home.addresses("web"), *home.addresses("web6")}  # the lab's Services, from a static pool
-        await until(list_announced, lambda found: fixed <= found <= {*fixed, "0.0.0.0", "::200"})
-        assert all(map(home.fetch, fixed))
-
-        await replace_programs(present)
-        await home.wait_until_served("six", "2001:db8:1::200")
-        for name in ("one", "two"):
-            (address,) = await until(
-                lambda name=name: home.addresses(name), lambda found: found not in ([], ["0.0.0.0"])
-            )
-            await home.wait_until_served(name, address)
+        before = {name: await home.wait_for_address(name) for name in services}
+        for programs in (releases.programs(releases.RELEASES[-1], tmp_path), home.cluster.programs):
+            await replace_programs(programs)
+            for name, address in before.items():
+                await home.wait_until_served(name, address)

@@ -38,7 +38,7 @@ from tests.e2e.installers.tools import (
     Metallb,
     chart_values,
 )
-from tests.e2e.migration.releases import unpack
+from tests.e2e.migration.releases import RELEASES, unpack
 
 CHART = "dist/manifests/chart"
 CONFIGURATION = {
@@ -138,8 +138,8 @@ def test_a_users_chart_has_a_pool_as_a_template(site, tool):
 
 
 @pytest.mark.long
-def test_an_upgrade_from_a_chart_without_pools(site, tool):
-    unpack("bbd6de4", site.directory / "old")  # that commit of Crier
+def test_an_upgrade_from_the_last_release_can_add_the_first_pool(site, tool):
+    unpack(RELEASES[-1], site.directory / "old")
     images = {name: value for name, value in chart_values().items() if name not in POOL}
     tool.helm("install lb old/manifests/chart", images)
     change_crd(site)
@@ -217,7 +217,7 @@ def test_speakers_take_over_a_kept_frr_k8s_and_can_leave_it_later(site, tool):
 
 
 @pytest.mark.long
-def test_a_migration_from_metallb_0_13_deletes_no_legacy_pool(site, tool):
+def test_a_migration_from_metallb_0_13_deletes_no_address_pool(site, tool):
     tool.install_metallb(Metallb("0.13.12"))
     site.run(PREPARE)
     spec = {"protocol": "layer2", "addresses": ["192.0.2.0/28"]}

@@ -29,7 +29,7 @@ UNUSED_AFTER_ROLLBACK = {
     ("", "apps", "daemonsets", "cilium", "get"),
     ("", "", "configmaps", "cilium-config", "get"),
 }
-"""A speaker works without these, and earlier controllers ignore what it reports about Cilium."""
+"""A speaker works without these: MetalLB's roles lack them."""
 
 
 def manifests(version: str, directory: Path) -> tuple[Document, ...]:

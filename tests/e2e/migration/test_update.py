@@ -1,4 +1,4 @@
-"""Updates a cluster from each earlier version to this one, node by node, and back.
+"""Updates a cluster from each release to this one, node by node, and back.
 
 While versions mix, all VIPs move between nodes of both versions, and a node of each fails and returns.  After
 each change, one node answers for each VIP.  A VIP that need not move has no second owner at any time, and
@@ -33,8 +33,6 @@ pytestmark = pytest.mark.system
 OUR_TRACEBACK = re.compile(rf'File "{re.escape(str(releases.ROOT))}/(?!\.venv)')
 """Matches the traceback of an exception in this version, not in an earlier one."""
 NODE = "crier.dev/node"
-KEEPING = releases.RELEASES[releases.RELEASES.index("400494e") :]
-"""The releases that keep connections when a VIP moves."""
 SERVICES = (CATALOGUE["web"], CATALOGUE["voice"], CATALOGUE["web6"])
 
 
@@ -76,10 +74,7 @@ async def fail(stage: Stage, node: str, programs: Programs) -> None:
     await stage.owners()
 
 
-@pytest.mark.parametrize(
-    "version",
-    [*(pytest.param(old, marks=pytest.mark.long) for old in releases.RELEASES[:-1]), releases.RELEASES[-1]],
-)
+@pytest.mark.parametrize("version", releases.RELEASES)
 async def test_an_update_and_a_rollback_disturb_no_vip_that_need_not_move(
     version: str, tmp_path: Path
 ) -> None:
@@ -115,9 +110,7 @@ async def test_an_update_and_a_rollback_disturb_no_vip_that_need_not_move(
                     await stage.start_speaker(node)
                 if node == nodes[0]:
                     for target in (nodes[0], nodes[1], nodes[0], nodes[2]):
-                        async with step(
-                            f"VIPs moved to {target}", partial(eq, target), keeps=version in KEEPING
-                        ):
+                        async with step(f"VIPs moved to {target}", partial(eq, target), keeps=True):
                             await gather(stage, target)
                     for failing, programs in ((nodes[0], after), (nodes[1], before)):
                         async with step(f"{failing} failed and returned", lambda _: False):

@@ -71,18 +71,14 @@ def test_routers_drop_a_dead_node_while_its_sessions_are_up(stage: Stage) -> Non
     wait_for_hops(stage, stage.addresses)
 
 
-@pytest.mark.parametrize(("release", "sends_med"), [("8b94687", False), ("96171b8d", True)])
-def test_all_nodes_share_the_traffic_after_a_rollback_and_an_upgrade(
-    stage: Stage, tmp_path: Path, release: str, sends_med: bool
-) -> None:
-    """An older speaker that sends no MED would get all the traffic if the others kept theirs."""
-    older_speaker = releases.programs(release, tmp_path).speaker
+def test_all_nodes_share_the_traffic_after_a_rollback_and_an_upgrade(stage: Stage, tmp_path: Path) -> None:
+    older_speaker = releases.programs(releases.RELEASES[-1], tmp_path).speaker
     announce_with_gossip_failover(stage)
 
     stage.stop_speaker(NODE)
     stage.start_speaker(NODE, older_speaker)
     try:
-        wait_for_meds(stage, are_sent=sends_med)
+        wait_for_meds(stage, are_sent=True)
         wait_for_hops(stage, stage.addresses)
     finally:
         stage.stop_speaker(NODE)

@@ -57,7 +57,7 @@ def test_a_majority_of_all_speakers_must_report_the_node() -> None:
 def cut_off(count: int, side: set[str], *, are_older_speakers: bool = False) -> Evidence:
     """Return the reports of the speakers on one side of a partition about the nodes on the other."""
     names = frozenset(f"n{number}" for number in range(count))
-    # Older speakers report all nodes.  In a small cluster all do: `choose_nodes_to_report` returns None.
+    # In a small cluster each speaker reports all nodes: `choose_nodes_to_report` returns None.
     watched = {
         name: names if are_older_speakers else choose_nodes_to_report(name, names) or names for name in side
     }

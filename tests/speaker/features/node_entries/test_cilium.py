@@ -1,4 +1,4 @@
-"""A speaker whose role is that of an earlier version, and so may not read Cilium's DaemonSet.
+"""A speaker whose role is MetalLB's, and so may not read Cilium's DaemonSet.
 
 `find_dropping_cilium` returns the version of a Cilium that would cut a node off whose address is a VIP.
 """
