@@ -286,7 +286,7 @@ def render(command: Command, simulation: Simulation) -> None:
         if command.options.all or shift.outcome in ("moves", "lost") or shift.before == simulation.node
     ]
     if shifts:
-        table = Table("SERVICE", "ADDRESSES", "NOW", "THEN", "", "WHY")
+        table = Table("SERVICE", "ADDRESSES", "NOW", "THEN", "", "WHY", optional=("ADDRESSES",))
         for shift in shifts:
             doubt = describe_owner(shift.reason) if shift.reason in DOUBTS else ""
             table.add_row(

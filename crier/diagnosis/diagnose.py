@@ -65,6 +65,8 @@ def diagnose(cluster: ClusterState | Survey) -> tuple[Finding, ...]:
     """Return the results of all checks: the worst first, then those that affect the most addresses."""
     survey = cluster if isinstance(cluster, Survey) else Survey(cluster)
     findings = link_effects_to_causes([finding for each in ALL_CHECKS for finding in each.run(survey)])
+    if any(finding.severity == "error" for finding in findings):  # nobody should rebalance during an outage
+        findings = [finding for finding in findings if finding.check != addresses.SPREAD_CHECK]
     return tuple(sorted(findings, key=_by_importance))
 
 

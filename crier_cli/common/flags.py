@@ -97,7 +97,7 @@ def subcommand_parser(subcommand: str, *, epilog: str = "", watch: bool = False)
         flags.add_argument(
             "-w", "--watch", action="store_true", help=f"repeat every {WATCH_INTERVAL:g} s, until Ctrl-C"
         )
-    flags.add_argument("--no-color", action="store_true", help="print without colours")
+    flags.add_argument("--no-color", action="store_true", help="print without colours, as with NO_COLOR")
     flags.add_argument(
         "--via",
         choices=("proxy", "node"),

@@ -32,6 +32,8 @@ PIPE_WIDTH: Final = 4 * PLAIN_WIDTH
 """Greatest width of a table that is written to a file or a pipe."""
 GAP: Final = 2
 """Number of spaces between two columns."""
+PROSE_WIDTH: Final = 36
+"""A longer cell wraps.  Optional columns are dropped so that no shorter one must."""
 STATE_WIDTH: Final = 8
 """Width of a state such as "warning" before a finding."""
 MIN_TEXT_WIDTH: Final = 20
@@ -50,33 +52,43 @@ class Styled:
 class Table:
     """A table without borders.  Long cells continue on the next line, but no word is ever broken.
 
-    On a terminal that is too narrow for that, each row becomes a paragraph.
+    A narrow terminal does not get the `optional` columns, of which the first is dropped first.
     """
 
-    def __init__(self, *columns: str, title: str = "", rows: Iterable[Iterable[str | Styled]] = ()) -> None:
+    def __init__(
+        self,
+        *columns: str,
+        title: str = "",
+        rows: Iterable[Iterable[str | Styled]] = (),
+        optional: Sequence[str] = (),
+    ) -> None:
         self.columns = columns
         self.title = title
         self.rows = [[_text(cell) for cell in row] for row in rows]
+        self._optional = [columns.index(name) for name in optional if name in columns]
 
     def add_row(self, *cells: str | Styled) -> None:
         self.rows.append([_text(cell) for cell in cells])
 
-    def fit(self, available: int) -> list[int] | None:
-        """Return the width of each column, or None if the table does not fit."""
-        cells = [[Text(head), *column] for head, *column in zip(self.columns, *self.rows, strict=True)]
-        widest = [max(cell.cell_len for cell in column) for column in cells]
-        least = [max(_longest_word(cell.plain) for cell in column) for column in cells]
-        available -= GAP * (len(cells) - 1)
-        if sum(least) > available:
-            return None
+    def fit(self, available: int, *, may_drop: bool) -> dict[int, int]:
+        """Return the width of each shown column, by its index.  The longest words may exceed `available`."""
+        columns = [[Text(head), *cells] for head, *cells in zip(self.columns, *self.rows, strict=True)]
+        widest = {index: max(cell.cell_len for cell in column) for index, column in enumerate(columns)}
+        least = [max(_longest_word(cell.plain) for cell in column) for column in columns]
 
-        # Cut all columns to one common limit, but not below their longest word.  Bisection finds the largest
-        # limit that fits.
-        def grow(limit: int) -> list[int]:
-            return [max(word, min(limit, width)) for word, width in zip(least, widest, strict=True)]
+        def cut_to(limit: int) -> dict[int, int]:
+            return {index: max(least[index], min(limit, width)) for index, width in widest.items()}
 
-        limits = range(max(widest, default=0) + 1)
-        return grow(bisect_right(limits, available, key=lambda limit: sum(grow(limit))) - 1)
+        def measure(limit: int) -> int:
+            return sum(cut_to(limit).values()) + GAP * (len(widest) - 1)
+
+        for index in self._optional if may_drop else ():
+            if measure(PROSE_WIDTH) > available:
+                del widest[index]
+        if not may_drop and measure(0) > available:
+            available = PIPE_WIDTH
+        # Bisection finds the largest common limit that fits.
+        return cut_to(bisect_right(range(max(widest.values()) + 1), available, key=measure) - 1)
 
 
 class Output:
@@ -97,7 +109,7 @@ class Output:
         self._console = Console(
             file=stream if is_terminal else io.StringIO(),  # rich writes to it, although it only renders
             color_system=None if detect_legacy_windows() else "auto",  # it would print the escape sequences
-            no_color=not color,
+            no_color=None if color else True,  # None: rich obeys NO_COLOR
             highlight=False,
             width=None if is_terminal else PLAIN_WIDTH,
         )
@@ -163,31 +175,9 @@ class Output:
 
     def print_table(self, table: Table) -> None:
         """Write a table and an empty line."""
-        widths = table.fit(self._console.width)
-        if widths is None and not self._stream.isatty():
-            widths = table.fit(PIPE_WIDTH)
-        if widths is None:
-            self._paragraphs(table)
-        else:
-            self._render(_render_table(table, widths))
+        widths = table.fit(self._console.width, may_drop=self._stream.isatty())
+        self._render(_render_table(table, widths))
         self.write("\n")
-
-    def _paragraphs(self, table: Table) -> None:
-        """Write each row of a table as a paragraph.  Only between two cells there is a line break."""
-        if table.title:
-            self.say(Styled(table.title, "bold"))
-        for row in table.rows:
-            line = Text()
-            for number, (head, cell) in enumerate(zip(table.columns, row, strict=True)):
-                if cell.plain in ("", "-"):
-                    continue
-                # Each cell but the first gets its column's heading as a label.
-                part = Text.assemble((f"{head.lower()} " if head and number else "", "dim"), cell)
-                if line and line.cell_len + GAP + part.cell_len > self._console.width:
-                    self._render(line)
-                    line = Text("  ")
-                line = Text.assemble(line, "  " if line.plain.strip() else "", part)
-            self._render(line)
 
     def print_document(self, document: Mapping[str, Any], *, as_yaml: bool = False) -> None:
         """Write a document as JSON on one line, or as YAML.  Both escape all control characters."""
@@ -218,11 +208,9 @@ class Output:
 
     def _render(self, renderable: RenderableType, *, soft_wrap: bool = False) -> None:
         with self._console.capture() as capture:
-            self._console.print(renderable, soft_wrap=soft_wrap)
-        text = capture.get()
-        if not self._stream.isatty():
-            text = "".join(f"{line.rstrip()}\n" for line in text.splitlines())  # rich fills lines with spaces
-        self.write(text)
+            self._console.print(renderable, soft_wrap=soft_wrap, crop=False)
+        lines = capture.get().splitlines()
+        self.write("".join(f"{line.rstrip()}\n" for line in lines))  # rich fills lines with spaces
 
 
 def _text(part: str | Styled) -> Text:
@@ -234,7 +222,7 @@ def _longest_word(text: str) -> int:
     return max(map(cell_len, text.split()), default=0)
 
 
-def _render_table(table: Table, widths: list[int]) -> RichTable:
+def _render_table(table: Table, widths: Mapping[int, int]) -> RichTable:
     rich = RichTable(
         title=table.title or None,
         title_justify="left",
@@ -242,9 +230,10 @@ def _render_table(table: Table, widths: list[int]) -> RichTable:
         box=None,
         pad_edge=False,
         show_header=any(table.columns),
+        width=sum(widths.values()) + GAP * (len(widths) - 1),
     )
-    for column, width in zip(table.columns, widths, strict=True):
-        rich.add_column(Text(column, style="dim"), overflow="fold", width=width)
+    for index, width in widths.items():
+        rich.add_column(Text(table.columns[index], style="dim"), overflow="fold", width=width)
     for row in table.rows:
-        rich.add_row(*row)
+        rich.add_row(*(row[index] for index in widths))
     return rich

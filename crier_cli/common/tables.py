@@ -42,7 +42,16 @@ def bar(percent: float) -> Styled:
 def nodes_table(nodes: Iterable[NodeLine], *, details: bool = False) -> Table:
     """Return the table of nodes.  `details` adds the failure timeout, and columns about the speaker."""
     more = ("TIMEOUT", "SPEAKER", "VERSION", "DELAY") if details else ()
-    table = Table("NODE", "GOSSIP", "REACHED BY", "VIPS", *more, "NOTE", title="Nodes")
+    table = Table(
+        "NODE",
+        "GOSSIP",
+        "REACHED BY",
+        "VIPS",
+        *more,
+        "NOTE",
+        title="Nodes",
+        optional=(*reversed(more), "REACHED BY"),
+    )
     for node in nodes:
         # Of the other speakers that have reported (`asked`), `reachable_for` reach this node by gossip.
         reached = f"{node.reachable_for}/{node.asked}" if node.asked else "-"
@@ -61,7 +70,18 @@ def pools_table(pools: Iterable[PoolLine]) -> Table:
 
     If a pool gets its addresses from the LAN, `origin` names the DHCP server or the IPv6 prefix.
     """
-    table = Table("POOL", "FAMILY", "USED", "", "ASSIGNED", "FREE", "ADDRESSES", "AUTO", title="Pools")
+    table = Table(
+        "POOL",
+        "FAMILY",
+        "USED",
+        "",
+        "ASSIGNED",
+        "FREE",
+        "ADDRESSES",
+        "AUTO",
+        title="Pools",
+        optional=("", "AUTO", "FAMILY", "ASSIGNED"),
+    )
     for pool in pools:
         automatic = "yes" if pool.auto_assign else "no"
         if not pool.families:  # the controller has not counted its addresses yet
@@ -81,7 +101,17 @@ def pools_table(pools: Iterable[PoolLine]) -> Table:
 
 
 def vips_table(vips: Iterable[VipLine]) -> Table:
-    table = Table("VIP", "SERVICE", "POOL", "PROTOCOL", "OWNER", "HEALTH", "NOTE", title="VIPs")
+    table = Table(
+        "VIP",
+        "SERVICE",
+        "POOL",
+        "PROTOCOL",
+        "OWNER",
+        "HEALTH",
+        "NOTE",
+        title="VIPs",
+        optional=("POOL", "PROTOCOL"),
+    )
     for vip in vips:
         notes = [vip.note] if vip.note else []
         if vip.bgp_nodes:
@@ -103,7 +133,9 @@ def vip_groups_table(vips: Iterable[VipLine]) -> Table:
     groups: dict[tuple[str, str, str], list[VipLine]] = {}
     for vip in vips:
         groups.setdefault((vip.pool or "-", comma_list(vip.protocols), vip.health), []).append(vip)
-    table = Table("POOL", "PROTOCOL", "HEALTH", "VIPS", "FIRST", "LAST", title="VIPs")
+    table = Table(
+        "POOL", "PROTOCOL", "HEALTH", "VIPS", "FIRST", "LAST", title="VIPs", optional=("LAST", "PROTOCOL")
+    )
     # Groups that are not healthy come first.
     for (pool, protocols, health), group in sorted(
         groups.items(), key=lambda item: (item[0][2] == "ok", item[0])
@@ -125,7 +157,17 @@ def controllers_table(controllers: Iterable[ControllerLine]) -> Table:
         )
         for each in controllers
     )
-    return Table("CONTROLLER", "NODE", "READY", "LEADER", "VERSION", "NOTE", title="Controllers", rows=rows)
+    return Table(
+        "CONTROLLER",
+        "NODE",
+        "READY",
+        "LEADER",
+        "VERSION",
+        "NOTE",
+        title="Controllers",
+        rows=rows,
+        optional=("VERSION", "NODE"),
+    )
 
 
 def versions_table(versions: Iterable[VersionLine]) -> Table:
@@ -136,7 +178,17 @@ def versions_table(versions: Iterable[VersionLine]) -> Table:
 def moves_table(moves: Iterable[Move]) -> Table:
     """Return the table of the times at which a Service moved to another node."""
     rows = ((m.at, m.service, m.node, m.before or "-", m.protocol, m.why or "-") for m in moves)
-    return Table("WHEN", "SERVICE", "TO", "FROM", "PROTOCOL", "WHY", title="Moves", rows=rows)
+    return Table(
+        "WHEN",
+        "SERVICE",
+        "TO",
+        "FROM",
+        "PROTOCOL",
+        "WHY",
+        title="Moves",
+        rows=rows,
+        optional=("PROTOCOL", "FROM"),
+    )
 
 
 def format_age_of(at: str, now: float) -> str:

@@ -210,7 +210,7 @@ def render_all(command: Command, explanation: Explanation) -> None:
     rows = (
         (tables.colour_state(step.state), step.step, step.grade, str(step.text)) for step in explanation.steps
     )
-    command.print_table(Table("", "STEP", "GRADE", "RESULT", rows=rows))
+    command.print_table(Table("", "STEP", "GRADE", "RESULT", rows=rows, optional=("GRADE",)))
     if explanation.ports:
         command.print_table(make_ports_table(explanation.ports))
     if explanation.nodes:
@@ -238,7 +238,7 @@ def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
     # With layer 2 balancing, several nodes serve a VIP.  SHARE is each node's percentage of the connections.
     share_column = ("SHARE",) if has_balancing else ()
     heads = "RANK", "NODE", "REACHABLE", "ANSWERS", *share_column, "BGP PEERS", "FAILOVER", "REASON"
-    table = Table(*heads, title="Nodes")
+    table = Table(*heads, title="Nodes", optional=("FAILOVER", "BGP PEERS", "REACHABLE"))
     for node in nodes:
         doubt = describe_reason(node.reason, node.reason_until) if node.reason in DOUBTS else ""
         bgp = f"BGP: {node.bgp_objection}" if node.bgp_objection else ""

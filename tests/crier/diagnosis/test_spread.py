@@ -165,3 +165,14 @@ def test_a_vip_with_sessions_is_not_spread() -> None:
     state = cluster(VIPS, placed=dict.fromkeys(VIPS, "iris1"))
     services = {key: replace(each, session_affinity="ClientIP") for key, each in state.services.items()}
     assert targets(replace(state, services=services)) == {}
+
+
+def test_a_small_gain_gets_no_hint() -> None:
+    placed = dict.fromkeys(VIPS, "iris1") | {"s4": "iris2", "s5": "iris3"}
+    assert len(moves(placed=placed)) == 2
+    assert overview(cluster(VIPS, placed=placed)).problems == ()
+
+
+def test_no_hint_stands_beside_an_error() -> None:
+    problems = overview(cluster({**VIPS, "waits": ()}, placed=dict.fromkeys(VIPS, "iris1"))).problems
+    assert [each.check for each in problems] == ["services"]
