@@ -167,7 +167,8 @@ async def examine(command: Command, options: ReadOptions) -> tuple[ClusterState,
         advice = [*report_pod_failover_inactive(cluster)]
         with suppress(NotRead):
             advice += describe_bgp_failover(cluster)
-        checks = tuple(map(Check.from_finding, (*permissions, *diagnose(cluster), *advice)))
+        findings = (*permissions, *diagnose(cluster), *advice)
+        checks = tuple(Check.from_finding(each.for_all_subjects()) for each in findings)
     return cluster, Report(checks, count_states(checks))
 
 

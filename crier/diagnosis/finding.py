@@ -9,16 +9,19 @@ effect of the first.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import Flag, auto
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from crier.diagnosis.message import Message
 from crier.diagnosis.scales import STATE_OF_SEVERITY, Grade, Severity, State
-from crier.ops.remedies import Remedy
+from crier.ops.remedies import Remedy, format_command
 from crier.ops.text import short_list
 
+MAX_DESCRIBED: Final = 10
+"""Number of nodes in one command."""
 Kind: TypeAlias = Literal["Service", "Address", "Node", "BGPPeer", "Program"]
 """The kinds of subjects.  The only `Program` is Crier's controller."""
 
@@ -69,6 +72,8 @@ class Symptom(Flag):
     """A connection to a VIP or to a pod is refused.  No fault that only loses packets explains that."""
     CUT_OFF = auto()
     """A speaker has concluded from missing ARP or NDP replies that its node cannot serve a LAN."""
+    NO_ROUTE_BACK = auto()
+    """A client fails to which the main routing table of the serving nodes has no route."""
     VIP_UNREACHABLE = NO_ARP_REPLY | PORT_FAILS | PODS_FAIL | CLIENTS_FAIL
     MISSING_REPLIES = SPLIT_BRAIN | NODE_SILENT | CUT_OFF | NO_ARP_REPLY | CLIENTS_FAIL
     """What packet loss can cause.  It does not explain a port at which all connections fail."""
@@ -172,6 +177,19 @@ class Finding:
         """Return a merged finding whose heading and remedy name only these subjects."""
         matching = short_list(subject.name for subject in self.remedies if subject in subjects)
         return replace(self.with_remedy_for(subjects), about=matching or self.about)
+
+    def for_all_subjects(self) -> Finding:
+        """Return a merged finding whose text and remedy do not seem to be about its first subject alone."""
+        if len(self.remedies) < 2:
+            return self
+        names, remedy = [subject.name for subject in self.remedies], self.remedy
+        if remedy.command == format_command("kubectl", "describe", "node", names[0]):
+            remedy = remedy._replace(
+                command=format_command("kubectl", "describe", "node", *names[:MAX_DESCRIBED])
+            )
+        elif not remedy.node and len({each.command for each in self.remedies.values()}) > 1:
+            remedy = remedy._replace(words=f"{remedy.words}; for example for {names[0]}")
+        return replace(self, text=re.sub(r"^(it )?(?=(is|has) )", "each ", self.text), remedy=remedy)
 
     def subject_names(self, kind: Kind) -> tuple[str, ...]:
         """Return the names of the subjects of one kind."""

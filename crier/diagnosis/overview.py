@@ -154,7 +154,9 @@ def overview(cluster: ClusterState) -> Overview:
             :MAX_MOVES
         ],
         outages=reconstruct_outages(cluster.events)[-MAX_MOVES:],  # the newest are last
-        problems=tuple(Problem.from_finding(each) for each in findings if each.severity != "skipped"),
+        problems=tuple(
+            Problem.from_finding(each.for_all_subjects()) for each in findings if each.severity != "skipped"
+        ),
         versions=count_versions(survey.nodes, controllers),
         unchecked=tuple(dict.fromkeys(each.check for each in findings if each.severity == "skipped")),
     )

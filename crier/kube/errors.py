@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -132,3 +133,13 @@ def _wait(header: str | None, body: StatusWire) -> float | None:
     if body.details is not None and body.details.retry_after_seconds:
         return min(max(body.details.retry_after_seconds, 0.0), _MAX_RETRY_AFTER)
     return None
+
+
+def summarize(problem: ApiError) -> str:
+    """Return the kind of an error in a few words, without any address, name or message of the server."""
+    if problem.status:
+        return f"{problem.status} {problem.reason}"
+    if of_system := re.search(r"\[Errno -?\d+\] ([\w ]+)", problem.message):
+        return of_system[1]
+    timeout = re.search("(connect|read) timeout", problem.message)
+    return timeout[0] if timeout else "no valid response"

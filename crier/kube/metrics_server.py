@@ -17,10 +17,10 @@ import trio
 
 from crier.kube import resources
 from crier.kube.client import Api
-from crier.kube.errors import ApiError
+from crier.kube.errors import ApiError, summarize
 from crier.ops import logs
 from crier.ops.http import server as http
-from crier.ops.http.headers import PROXIED_TOKEN
+from crier.ops.http.headers import NOT_REVIEWED, PROXIED_TOKEN
 from crier.ops.http.server import Handler, Request, Response
 from crier.ops.http.tls import BadTls, Tls
 from crier.ops.pacing import RateLimit, backoff_seconds
@@ -134,6 +134,8 @@ class Reviewer:
         expires.
         """
         self._refusals = RateLimit(MAX_REFUSALS, REFUSAL_INTERVAL, MAX_CLIENTS)
+        self._api_error = ""
+        """The response to the last review, if that has failed."""
 
     async def review(self, request: Request) -> Response | None:
         """Return None to accept a request, or the response that refuses it."""
@@ -149,12 +151,16 @@ class Reviewer:
         # Count the token as refused until the API responds.  Otherwise concurrent requests would bypass the
         # limit.  It also stays counted after an error, so that no client can flood an overloaded API.
         if not self._refusals.try_acquire(request.client, trio.current_time()):
-            return Response.text(f"too many refused tokens; try again in {REFUSAL_INTERVAL:g} s\n", 429)
+            text = self._api_error or f"too many refused tokens; try again in {REFUSAL_INTERVAL:g} s\n"
+            return Response.text(text, 503 if self._api_error else 429)
         try:
             refusal = await self._authorize(token.strip(), request.path)
         except (ApiError, msgspec.MsgspecError) as problem:
             log.warning("scrape_not_reviewed", error=problem)
-            return Response.text("the Kubernetes API could not be asked\n", 503)
+            reason = summarize(problem) if isinstance(problem, ApiError) else "no valid response"
+            self._api_error = f"{NOT_REVIEWED}: {reason}\n"
+            return Response.text(self._api_error, 503)
+        self._api_error = ""
         if refusal is None:
             self._refusals.refund(request.client)
         self._decisions[key] = (refusal, trio.current_time() + DECISION_LIFETIME)

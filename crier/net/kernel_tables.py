@@ -16,10 +16,13 @@ from typing import Final, NamedTuple
 from bgp_lite.host.netlink import attributes
 from crier.net.netlink import ROUTING, SOCK_DIAG, read_table
 from crier.net.rtnetlink import (
+    GETLINK,
     GETROUTE,
     RT_TABLE_MAIN,
     RTN_UNICAST,
+    LinkSeen,
     RouteEntry,
+    decode_link,
     decode_route,
     encode_route_filter,
 )
@@ -30,6 +33,8 @@ the Internet."""
 RTPROT_CRIER: Final = 199
 """The `proto` of Crier's rules and routes.  Neither iproute2 nor FRR uses this number."""
 _FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
+_ALL_LINKS: Final = bytes(16)
+"""An empty `struct ifinfomsg`."""
 # linux/neighbor.h, net/tcp_states.h
 _GETNEIGH, _NDA_DST, _NDA_LLADDR = 30, 1, 2
 _NEIGHBOR: Final = struct.Struct("=B7xH2x")
@@ -97,6 +102,13 @@ def check_default_gateways(ignored_protocol: int | None = None) -> dict[str, boo
             if len(routes) < MAX_ENTRIES:
                 results[name] = any(hop.gateway not in failed for hop in hops)
     return results
+
+
+def list_bridges() -> list[str]:
+    """Return the names of the Linux bridges."""
+    messages = read_table(ROUTING, GETLINK, _ALL_LINKS, lambda body: b"bridge" in body, MAX_ENTRIES)
+    links = (decode_link(message.kind, message.body) for message in messages)
+    return [link.name for link in links if isinstance(link, LinkSeen) and link.kind == "bridge"]
 
 
 def list_neighbours(states: int = _HAS_MAC) -> dict[str, str]:

@@ -35,7 +35,7 @@ RTMGRP_IPV4_ROUTE: Final = 0x40
 RTMGRP_IPV6_IFADDR: Final = 0x100
 RTMGRP_IPV6_ROUTE: Final = 0x400
 
-_NEWLINK, _DELLINK, _GETLINK = 16, 17, 18
+_NEWLINK, _DELLINK, GETLINK = 16, 17, 18
 _NEWADDR, _DELADDR, GETADDR = 20, 21, 22
 NEWROUTE, DELROUTE, GETROUTE = 24, 25, 26
 RT_TABLE_MAIN, RTN_UNICAST = 254, 1
@@ -175,7 +175,7 @@ NetlinkMessage: TypeAlias = (
 def encode_link_dump(sequence: int) -> bytes:
     """Return the request for all interfaces, without their statistics."""
     mask = encode_attribute(_IFLA_EXT_MASK, _U32.pack(_SKIP_STATS))
-    return encode(_GETLINK, DUMP, _LINK.pack(_AF_UNSPEC, 0, 0, 0, 0) + mask, sequence)
+    return encode(GETLINK, DUMP, _LINK.pack(_AF_UNSPEC, 0, 0, 0, 0) + mask, sequence)
 
 
 def encode_address_dump(sequence: int) -> bytes:
@@ -229,7 +229,7 @@ def _decode(datagram: bytes) -> Iterator[NetlinkMessage | None]:
                 sequence, kind == DONE and not flags & INTERRUPTED and not find_dump_error(message)
             )
         elif kind in (_NEWLINK, _DELLINK):
-            yield _link(kind, body)
+            yield decode_link(kind, body)
         elif kind == _NEWADDR:
             yield decode_address(body)
         elif kind == _DELADDR and (gone := decode_address(body)) is not None:
@@ -238,10 +238,11 @@ def _decode(datagram: bytes) -> Iterator[NetlinkMessage | None]:
             yield RouteChanged()
 
 
-def _link(kind: int, body: bytes) -> NetlinkMessage | None:
+def decode_link(kind: int, body: bytes) -> NetlinkMessage | None:
+    """Decode a message about an interface; None if it is about a bridge's port."""
     family, hardware, index, flags, _change = _LINK.unpack_from(body)
     if family != _AF_UNSPEC:
-        return None  # bridges report their ports with the same message types
+        return None  # they have the same message types
     if kind == _DELLINK:
         return LinkGone(index)
     values = dict(attributes(body, _LINK.size))

@@ -195,6 +195,8 @@ def _explain_outage(host: str, problem: BaseException) -> str:
         return f"the proxy for the Kubernetes API at {host} fails: {cause}. Check proxy-url or HTTPS_PROXY"
     if found:
         reason = cause
+    elif "connect timeout" in reason:
+        reason = "it accepts no connection, so its machine may be down, or a firewall may drop the packets"
     elif "timed out" in reason:
         reason = "it accepts connections, but it may hang"
     return (

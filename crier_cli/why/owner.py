@@ -1,6 +1,6 @@
 """Says for `crier why` why a Service's addresses are on their present node (the owner).  Does no I/O.
 
-A typical line is "node-1: the annotation crier.dev/node names it; the node is cordoned, and the addresses
+A typical line is "node-1: it has a ready pod of the Service; the node is cordoned, and the addresses
 move to node-2 as soon as that resets nothing", that is, no TCP connection.  Its first half is the reason that
 the owner's speaker reports, and the second half is about a planned move.
 

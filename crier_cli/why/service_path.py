@@ -21,8 +21,13 @@ from crier.diagnosis.admission import Admissions
 from crier.diagnosis.bgp_routes import planned_peers
 from crier.diagnosis.causes import Causes
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
+from crier.diagnosis.checks.client.bridges import suspect_bridge
 from crier.diagnosis.checks.egress import describe_egress_without_pod, has_egress_but_no_pod
-from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_attached_interfaces
+from crier.diagnosis.checks.return_path import (
+    Asymmetry,
+    find_asymmetry,
+    find_attached_interfaces,
+)
 from crier.diagnosis.checks.service import (
     check_spare_candidate,
     check_type,
@@ -56,8 +61,12 @@ from crier_cli.why.dynamic_pools import explain_dynamic_addresses
 from crier_cli.why.node_roles import find_roles
 from crier_cli.why.owner import OwnerExplainer
 
-CHECKS_WITH_OWN_STEP: Final = frozenset({"services", "answers", "endpoints", DUPLICATES_CHECK})
+CHECKS_WITH_OWN_STEP: Final = frozenset(
+    {"services", "configuration", "answers", "endpoints", DUPLICATES_CHECK}
+)
 """The checks whose findings are left out, because a step says the same about this Service alone."""
+FEATURE_CHECKS: Final = frozenset({"keeping", "balancing"})
+"""The checks of features whose fault on a node concerns all its VIPs, but causes no symptom."""
 MAX_NAMES: Final = 10
 """Number of nodes or networks that one step names."""
 
@@ -140,7 +149,9 @@ class ServicePath:
             subjects = on_path_or_with_pods if finding.explains & Symptom.PODS_FAIL else on_path
             # A fault of a node can be limited to some VIPs, such as those of one pool.
             is_in_scope = finding.scope is None or not finding.scope.isdisjoint(self.addresses)
-            if is_in_scope and not finding.is_effect and not subjects.isdisjoint(finding.subjects):
+            if not is_in_scope or finding.is_effect or subjects.isdisjoint(finding.subjects):
+                continue
+            if not _is_advice(finding) or not self._subjects.isdisjoint(finding.subjects):
                 selected.append(finding.restricted_to(subjects))
         return selected
 
@@ -177,7 +188,13 @@ class ServicePath:
 
         def link(step: Finding) -> Finding:
             addresses = make_subjects("Address", *(step.scope or self.addresses))
-            return causes.link(replace(step, subjects=(*step.subjects, service, *addresses)))
+            step = causes.link(replace(step, subjects=(*step.subjects, service, *addresses)))
+            # The main table's lack of a route back to this machine is a fault once no table has one.
+            if step.cause and step.symptom & step.cause.explains & Symptom.NO_ROUTE_BACK:
+                return replace(step, severity="error")
+            for vip in self.vips:
+                step = suspect_bridge(step, self.cluster, vip)
+            return step
 
         return [link(step) if step.symptom and step.is_problem else step for step in steps]
 
@@ -216,6 +233,8 @@ class ServicePath:
     def _describe_allocation(self) -> Finding:
         if pools := short_list(vip.pool for vip in self.vips if vip.pool):
             return step_finding(StepName.ALLOCATION, "ok", f"{', '.join(self.addresses)}, from pool {pools}")
+        if lost_pool := self._own_findings.get("configuration"):
+            return replace(lost_pool, check=StepName.ALLOCATION, about=", ".join(self.addresses))
         if self.addresses:
             return explain_no_pool(self.addresses, self.cluster.namespace)
         # The check `services` has the controller's reason why the Service gets no address.
@@ -308,10 +327,10 @@ class ServicePath:
                 yield replace(_as_answer_step(cause), about=vip.address, text=vip.note)
                 continue
             where = f" on {', '.join(vip.interfaces)}" if vip.interfaces else ""
-            text = f"{vip.address}: {comma_list(vip.answering, 'no node')} answers{where}"
-            yield step_finding(
-                StepName.ANSWER, "ok", text + (f" ({vip.note})" if vip.note and not cause else "")
-            )
+            text, note = f"{comma_list(vip.answering, 'no node')} answers{where}", "" if cause else vip.note
+            if note:  # if the owner's speaker is silent, only the note says that other nodes get replies
+                text = f"{text} ({note})" if vip.answering else note
+            yield step_finding(StepName.ANSWER, "ok", f"{vip.address}: {text}")
             if vip.seen:  # the observation which shows that the VIP works
                 yield step_finding(StepName.LAN, "ok", f"{vip.address}: {vip.seen}")
 
@@ -346,6 +365,12 @@ class ServicePath:
             if reason := find_skip_reason(self.cluster, admissions, node, failed[0]):
                 text = f"port {_list_ports(failed)} was not tested on {node}: {reason}"
                 yield step_finding(StepName.PORT, "skipped", f"{failed[0].address}: {text}")
+
+
+def _is_advice(finding: Finding) -> bool:
+    """Return True for a warning or hint, as about a node's clock, that changes nothing for any VIP."""
+    concerns_vips = finding.explains or finding.symptom or finding.scope or finding.check in FEATURE_CHECKS
+    return finding.state == "warn" and not concerns_vips
 
 
 def _as_answer_step(cause: Finding) -> Finding:

@@ -106,6 +106,7 @@ def cluster(
     local: Mapping[str, str] | None = None,
     placed: Mapping[str, str] | None = None,
     owners: Mapping[str, str] | None = None,
+    pool: str = POOL,
     **fields: Any,
 ) -> ClusterState:
     """Return the state of a cluster of three nodes.  The reports of its speakers fit to the arguments.
@@ -137,7 +138,7 @@ def cluster(
         },
         slices=tuple(slices),
         nodes={name: node(name, drain=(drains or {}).get(name, "")) for name in NODES},
-        pools={"default": pool_object("default", POOL)},
+        pools={"default": pool_object("default", pool)},
         l2_advertisements=fields.pop("l2_advertisements", (ad_object(),)),
         surroundings=Surroundings(proxy_mode="iptables"),
         controllers=(Controller(pod("c", "controller"), ControllerDocument(leading=True, synced=True)),),

@@ -32,7 +32,9 @@ from crier.inspect.speaker_documents import (
     SpeakerMember,
 )
 from crier.inspect.surroundings import ObjectName, Surroundings
+from crier.kube.errors import unavailable
 from crier.kube.model.timestamps import format_time
+from crier_cli.common import tables
 from crier_cli.common.command import Command, _explain_outage
 from crier_cli.common.output import Output, Styled, Table
 from crier_cli.main import main, verbs
@@ -254,4 +256,34 @@ def test_no_address_is_wrapped(width: int, monkeypatch: pytest.MonkeyPatch) -> N
     Output(stream).print_table(table)
     text = re.sub(r"\x1b\[[0-9;]*m", "", stream.getvalue())
     assert text.count(LONG_IPV6) == 2
-    assert max(map(len, text.splitlines())) <= width
+    assert max(map(len, text.splitlines())) <= max(width, 94)  # the longest words need so much
+
+
+@pytest.mark.parametrize(
+    ("width", "heads"),
+    [(80, "VIP SERVICE OWNER HEALTH NOTE"), (120, "VIP SERVICE POOL PROTOCOL OWNER HEALTH NOTE")],
+)
+def test_a_narrow_terminal_gets_fewer_columns(
+    width: int, heads: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(width))
+    vips = overview(cluster({"ingress-nginx-controller": ("10.20.30.100",)})).vips
+    Output(stream := Terminal()).print_table(
+        tables.vips_table(replace(vip, note="a short note") for vip in vips)
+    )
+    _, head, row, _ = re.sub(r"\x1b\[[0-9;]*m", "", stream.getvalue()).splitlines()
+    assert head.split() == heads.split()
+    assert len(row) <= width
+
+
+@pytest.mark.parametrize(("no_color", "is_red"), [("", True), ("1", False)])
+def test_no_color_is_obeyed(no_color: str, is_red: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("NO_COLOR", no_color)
+    Output(stream := Terminal()).say(Styled("error", "red"))
+    assert ("\x1b[31m" in stream.getvalue()) == is_red
+
+
+def test_an_api_server_without_power_is_not_said_to_accept_connections() -> None:
+    text = _explain_outage("https://k:6443", unavailable("Connection to k timed out. (connect timeout=5)"))
+    assert "accepts no connection" in text

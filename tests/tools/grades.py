@@ -17,8 +17,8 @@ CHANGING: Final = re.compile(
 )
 READING: Final = re.compile(
     r"crier (doctor|events|why)|kubectl (-n \S+ )?(describe|get|logs) |tcpdump |tracepath |nstat |cat /proc/"
-    r"|curl -m 5 http://localhost:|ip (-s link$|(address|route) (show|get) )|bpftool net show$"
-    r"|talosctl -n \S+ (read |dmesg$)|dmesg -T$"
+    r"|curl -m 5 http://localhost:|ip (-s link$|(-[46] )?(address|route) (show|get) )|bpftool net show$"
+    r"|talosctl -n \S+ (read |dmesg$)|dmesg -T$|ss -ltnp "
 )
 DEBUG_POD: Final = re.compile(r"^kubectl -n kube-system debug .* && |'$")
 

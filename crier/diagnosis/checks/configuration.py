@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from crier.diagnosis.admission import Admissions, name_policies
 from crier.diagnosis.checks.survey import Survey, check
-from crier.diagnosis.checks.vip.refused import explain_refused, find_refused_objects
+from crier.diagnosis.checks.vip.refused import explain_refused, find_refused_objects, report_lost_pool
 from crier.diagnosis.checks.vip.unannounced import remedy_for_fix
 from crier.diagnosis.checks.webhooks import find_unserved_webhooks
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
@@ -79,11 +79,10 @@ def objects(survey: Survey) -> Iterator[Finding]:
     "configuration", ok="controller and speakers use all pools and advertisements", needs=["ipaddresspools"]
 )
 def mistakes(survey: Survey) -> Iterator[Finding]:
-    """Report configuration objects that Crier has decoded, but refuses as invalid."""
-    return (
-        explain_refused(each, survey.cluster.namespace)
-        for each in find_refused_objects(survey.cluster.read_part)
-    )
+    """Report decoded objects that Crier refuses as invalid, and addresses that have lost their pool."""
+    cluster = survey.cluster.read_part
+    yield from (explain_refused(each, cluster.namespace) for each in find_refused_objects(cluster))
+    yield from report_lost_pool(cluster, survey.vips)
 
 
 @check("pools", needs=["ipaddresspools"])

@@ -23,6 +23,13 @@ from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.lines import AWAY_NOTE, NodeLine
 from crier.diagnosis.observer import read_kube_proxies
 from crier.diagnosis.scales import Severity
+from crier.diagnosis.silent_pods import (
+    API_BLOCKED,
+    SLOW_WEBHOOK,
+    is_port_taken,
+    lacks_route_to_api,
+    list_causes,
+)
 from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
 from crier.inspect.speaker_documents import PortCheck
@@ -40,10 +47,6 @@ UPDATE_GRACE_PERIOD: Final = 600.0
 """Seconds after the start of the newest speaker in which speakers may still have different versions."""
 MAX_LOOP_DELAY: Final = 0.5
 """Longest stall of a speaker's event loop, in seconds, that is not reported.  A stall delays a failover."""
-SLOW_WEBHOOK: Final = (
-    "an admission webhook is slow (exempt Crier's namespace, TokenReviews and SubjectAccessReviews from it)"
-)
-"""The controller's Lease passes admission, and so do the two reviews by which a pod authorizes `crier`."""
 
 
 @check("controller", ok="one controller is the leader", needs=["pods"])
@@ -93,9 +96,8 @@ def _explain_no_leader(survey: Survey) -> Finding:
         return Finding("error", text, remedy, grade="seen")
     first = next((each for each in controllers if each.document), controllers[0])
     next_step = survey.advise_reading_log(first.pod.name)
-    no_api = "a network policy blocks its API connections"
     if first.document:
-        causes = "another one has just ended", no_api, "it may not write its Lease", SLOW_WEBHOOK
+        causes = "another one has just ended", API_BLOCKED, "it may not write its Lease", SLOW_WEBHOOK
         return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
     # If no speaker responds either, the controller may work, and the API server just cannot reach the pods.
     severity: Severity = "error" if survey.cluster.speaker_reports else "warning"
@@ -104,14 +106,10 @@ def _explain_no_leader(survey: Survey) -> Finding:
         f"the controller did not answer: {first.error}",
         next_step,
         grade="possible",
-        causes=(_describe_closed_port(first.pod), no_api, "it hangs", SLOW_WEBHOOK),
+        causes=list_causes(first.pod, first.error),
         symptom=Symptom.NODE_SILENT | Symptom.POD_SILENT,
         suspects=make_subjects("Node", *(each.pod.node for each in controllers)),
     )
-
-
-def _describe_closed_port(pod: ProgramPod) -> str:
-    return f"a network policy or firewall blocks the API server's access to port {pod.metrics_port}"
 
 
 @check("speakers", ok="all speakers are ready and answer", needs=["pods"])
@@ -272,7 +270,16 @@ def _explain_silent_speaker(survey: Survey, node: NodeLine, pod: ProgramPod) -> 
             explains=Symptom.POD_SILENT,
             causes=("the speaker has crashed", "all programs on the node hang, its pods too"),
         )
-    return replace(finding, causes=(_describe_closed_port(pod), "it hangs", SLOW_WEBHOOK))
+    if is_port_taken(pod, node.error):
+        listener = "ss", "-ltnp", f"sport = {pod.metrics_port}"
+        finding = replace(finding, remedy=node_remedy("see which program listens", node.name, *listener))
+    elif lacks_route_to_api(node.error):
+        family = "-6" if ":" in pod.ip else "-4"
+        remedy = node_remedy(
+            "look for its default route", node.name, "ip", family, "route", "show", "default"
+        )
+        finding = replace(finding, remedy=remedy, explains=Symptom.CLIENTS_FAIL)
+    return replace(finding, causes=list_causes(pod, node.error))
 
 
 @check("versions")

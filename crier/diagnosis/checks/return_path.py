@@ -13,10 +13,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
+from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
+from crier.diagnosis.scales import Severity
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import GatewayStatus, HostDocument, KernelRoute
@@ -118,21 +120,48 @@ def return_path(survey: Survey) -> Iterator[Finding]:
 
 @check("default-gateway")
 def default_gateway(survey: Survey) -> Iterator[Finding]:
-    """Report owners without the default gateway that other candidates have."""
-    reports = survey.cluster.speaker_reports
-    for family, flag in (("IPv4", "-4"), ("IPv6", "-6")):
-        works = {node: each.has_gateway.get(family) for node, each in survey.cluster.host_reports.items()}
+    """Report owners without a default gateway.  If no candidate has one, the LAN may just have no router."""
+    hosts, reports = survey.cluster.host_reports, survey.cluster.speaker_reports
+    for family in ("IPv4", "IPv6"):
+        works = {node: host.has_gateway.get(family) for node, host in hosts.items()}
         without = [node for node in reports if works.get(node) is False]
-        for node in without if any(works.values()) else ():
+        of_family = [vip for vip in survey.vips if vip.owner and (":" in vip.address) == (family == "IPv6")]
+        faults = []
+        for node in without:
             active = [each for each in reports[node].gateways if each.state == "active"]
-            owned = (vip for vip in survey.vips if vip.owner == node and not find_gateway(active, vip))
-            of_family = (vip for vip in owned if (":" in vip.address) == (family == "IPv6"))
-            if scope := frozenset(vip.address for vip in of_family if any(map(works.get, vip.candidates))):
-                text = f"has no working {family} default route, unlike other nodes, so routed clients fail"
-                remedy = node_remedy("restore it, or the path to its gateway", node, "ip", flag, "route")
-                fault = Finding("error" if without == [node] else "warning", text, remedy, grade="seen")
-                fault = replace(fault, explains=Symptom.CLIENTS_FAIL, scope=scope)
-                yield from merge_findings("Node", [(node, fault)])
+            vips = [vip for vip in of_family if vip.owner == node and not find_gateway(active, vip)]
+            if not vips:
+                continue
+            text, remedy = (
+                f"has no working {family} default route",
+                _advise_default_route(hosts[node], vips[0]),
+            )
+            if any(works.get(each) for vip in vips for each in vip.candidates):
+                severity: Severity = "error" if without == [node] else "warning"
+                text += ", unlike other nodes, so routed clients fail"
+                explains = Symptom.NO_ROUTE_BACK | Symptom.CLIENTS_FAIL
+            else:  # all such nodes share one finding, which explains no failure of a client on the LAN
+                vips, explains = of_family, Symptom.NO_ROUTE_BACK
+                severity = "warning" if any(ip_address(vip.address).is_global for vip in vips) else "hint"
+                text += ", so only clients on the nodes' networks get replies"
+            scope = frozenset(vip.address for vip in vips)
+            faults.append(
+                (node, Finding(severity, text, remedy, grade="seen", explains=explains, scope=scope))
+            )
+        yield from merge_findings("Node", faults)
+
+
+def _advise_default_route(host: HostDocument, vip: VipLine) -> Remedy:
+    """Return the remedy.  With `accept_ra=1`, Linux drops the route from a router once the node forwards."""
+    is_ipv6 = ":" in vip.address
+    interfaces = find_attached_interfaces(host.routes, [vip.address]) or vip.interfaces
+    if is_ipv6 and interfaces and all(route.network != "::/0" for route in host.routes):
+        words = "if it comes from router advertisements, accept them despite forwarding, also after a reboot"
+        name = min(interfaces).replace(".", "/")  # as sysctl writes the name of a VLAN
+        return node_remedy(words, host.node, "sysctl", f"net.ipv6.conf.{name}.accept_ra=2")
+    return node_remedy(
+        "restore it, or the path to its gateway", host.node, "ip", "-6" if is_ipv6 else "-4", "route"
+    )
 
 
 def _group_addresses(survey: Survey) -> dict[tuple[str, bool], list[VipLine]]:

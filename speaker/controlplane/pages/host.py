@@ -19,7 +19,7 @@ import trio
 from msgspec.structs import replace
 
 from crier.inspect.speaker_documents import HostDocument, KernelRoute, PortCheck, SpeakerInterface
-from crier.net.kernel_tables import RTPROT_CRIER, check_default_gateways
+from crier.net.kernel_tables import RTPROT_CRIER, check_default_gateways, list_bridges
 from crier.net.kube_proxy import kube_proxy_mode
 from crier.net.tcp_check import explain, find_connect_error
 from crier.ops.clock import unix_time
@@ -36,6 +36,8 @@ NODE_SYSCTLS: Final = (
     *(f"net.{family}.neigh.default.gc_thresh{number}" for family in ("ipv4", "ipv6") for number in (1, 2, 3)),
     "net.core.rmem_max",
     "net.ipv6.conf.all.forwarding",
+    "net.bridge.bridge-nf-call-iptables",
+    "net.bridge.bridge-nf-call-ip6tables",
 )
 """Settings for the whole node.  Only the host's network namespace has `gc_thresh*`."""
 CHECKS_TIMEOUT: Final = 4.0
@@ -76,6 +78,7 @@ async def document(
     excluded: list[str] = []
     routes: list[KernelRoute] = []
     gateways: dict[str, bool] = {}
+    bridges: list[str] = []
     ports: list[PortCheck] = []
     exclude_problem = kube_proxy = ""
     neighbours = path_check.SharedNeighbours()
@@ -91,6 +94,8 @@ async def document(
     async def add_routes() -> None:
         routes.extend(await trio.to_thread.run_sync(read_routes, abandon_on_cancel=True))
         gateways.update(await trio.to_thread.run_sync(check_default_gateways, RTPROT_CRIER))
+        with suppress(OSError):
+            bridges.extend(await trio.to_thread.run_sync(list_bridges, abandon_on_cancel=True))
 
     async def read_kube_proxy_mode() -> None:
         nonlocal kube_proxy
@@ -119,6 +124,7 @@ async def document(
         gossip=tuple(replace(port, mac=neighbours.macs.get(port.address, "")) for port in ports),
         routes=tuple(routes),
         has_gateway=gateways,
+        bridges=tuple(name for name in bridges[:MAX_INTERFACES] if name.isprintable()),
         realtime_refused=settings.realtime and not is_realtime(os.getppid()),  # the parent is the data plane
         kernel=read_numbers({name: _SYS / name.replace(".", "/") for name in NODE_SYSCTLS}),
         rp_filter_drops=drops,

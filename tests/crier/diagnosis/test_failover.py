@@ -115,6 +115,11 @@ def test_only_a_planned_restart_excuses_a_silent_speaker(is_pod_ready, is_node_r
 
 def test_a_slow_webhook_is_a_possible_cause_if_no_pod_answers():
     state = cluster(silent=NODES)
-    state = replace(state, controllers=tuple(replace(each, document=None) for each in state.controllers))
+    state = replace(
+        state,
+        controllers=tuple(
+            replace(each, document=None, error="no answer within 8 s") for each in state.controllers
+        ),
+    )
     naming_it = {each.check for each in overview(state).problems if "admission webhook" in each.text}
     assert naming_it == {"controller", "speakers"}

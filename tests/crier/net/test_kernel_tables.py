@@ -121,3 +121,8 @@ def test_a_default_gateway_needs_a_route_and_no_failed_neighbor(node: str, comma
     netns.ip(node, *commands)
     works = netns.inside(node, lambda: kernel_tables.check_default_gateways(ignored_protocol=77))
     assert works == {family: family in families for family in ("IPv4", "IPv6")}
+
+
+def test_only_bridges_are_listed_as_such(node: str) -> None:
+    netns.ip(node, "link add br0 type bridge", "link set other master br0")
+    assert netns.inside(node, kernel_tables.list_bridges) == ["br0"]

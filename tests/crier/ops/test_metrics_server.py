@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -117,6 +118,15 @@ async def test_requests_are_refused_while_the_api_is_unavailable() -> None:
     assert answer.status == 503
     api.away = False
     assert await reviewer.review(request_with("Bearer good")) is None
+
+
+async def test_a_client_learns_only_the_kind_of_the_error_however_often_it_asks() -> None:
+    api = FakeApi()
+    api.create = AsyncMock(side_effect=unavailable("POST 10.96.0.1: [Errno 101] Network is unreachable"))
+    reviewer = Reviewer(api)
+    for _ in range(metrics_server.MAX_REFUSALS + 1):
+        answer = await reviewer.review(request_with("Bearer good"))
+        assert answer.body == b"the Kubernetes API could not be asked: Network is unreachable\n"
 
 
 async def test_the_cache_is_limited() -> None:

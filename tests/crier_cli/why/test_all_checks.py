@@ -33,6 +33,7 @@ from crier.inspect.speaker_documents import (
     EgressStatus,
     FailedTest,
     KernelRoute,
+    Mistake,
 )
 from crier.kube.model.service import ServicePort
 from crier.kube.model.timestamps import format_time
@@ -88,6 +89,10 @@ ERRORS: dict[str, Callable[[], ClusterState]] = {
     "addresses.other_load_balancers": overwritten,
     "addresses.sharing": without_a_pod_on_the_owner,
     "addresses.waiting": lambda: cluster({"web": ()}),
+    "configuration.mistakes": lambda: change_documents(
+        replace(cluster(), pools={}),
+        mistakes=(Mistake("service 'default/web' has not moved yet: it is in no pool"),),
+    ),
     "egress.egress": lambda: sending(has_component=False),
     "egress.unready": lambda: replace(
         sending(has_component=True), slices=(slice_of("web", endpoint("iris1", ready=False)),)

@@ -244,6 +244,7 @@ def _explain_no_route_back(fault: Finding, nodes: Sequence[str], client: str) ->
         evidence=f"the main routing table of {short_list(nodes)} has no route back to {client}",
         remedy=node_remedy("ask the kernel for one", nodes[0], "ip", "route", "get", client),
         check=StepName.LAN,
+        symptom=fault.symptom | Symptom.NO_ROUTE_BACK,
         explains=Symptom.CLIENTS_FAIL,
     )
 

@@ -10,13 +10,14 @@ The grade `follows` says that the configuration proves a finding.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Final
 
-from crier.diagnosis.finding import Finding
+from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.metallb_messages import read_mistake
 from crier.diagnosis.obstacles import Fix
+from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import AdvertisementSpecWire, read_l2_advertisements
@@ -37,6 +38,8 @@ _MISSING_KINDS: Final[Mapping[Fix | None, tuple[str, ...]]] = {
 }
 """For each fix that a speaker advises, the kinds of which a refused object can be the real cause."""
 _UNTIL_CORRECTED: Final = "until then, Crier uses its last valid version, if it has had one"
+_WAITS: Final = " has not moved yet: "
+"""MetalLB's words for valid pools that lack an announced address.  No object is refused then."""
 
 
 def find_refused_objects(cluster: ClusterState) -> list[Mistake]:
@@ -44,7 +47,7 @@ def find_refused_objects(cluster: ClusterState) -> list[Mistake]:
     undecoded = {(each.kind, each.name) for each in cluster.invalid_objects}
     texts_by_object: dict[tuple[str, str, str], list[str]] = {}
     for mistake in dict.fromkeys(_find_mistakes(cluster)):
-        if (mistake.kind, mistake.name) not in undecoded:
+        if (mistake.kind, mistake.name) not in undecoded and _WAITS not in mistake.text:
             # The errors of one object are joined.  An error without an object is its own group.
             key = mistake.kind, mistake.name, "" if mistake.name else mistake.text
             texts_by_object.setdefault(key, []).append(mistake.text)
@@ -66,6 +69,21 @@ def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
     # MetalLB reports its mistakes only in a ConfigurationState.
     other_states = (state for state in cluster.states if state.problems and state.node not in reported)
     return mistakes or [read_mistake(state.problems, cluster) for state in other_states]
+
+
+def report_lost_pool(cluster: ClusterState, vips: Iterable[VipLine]) -> Iterator[Finding]:
+    """Report all Services that are about to lose an address, because an edit has taken it from the pools."""
+    lost = sorted({key for vip in vips if not vip.pool and vip.serving_nodes for key in vip.services})
+    if lost and any(_WAITS in each.text for each in _find_mistakes(cluster)):
+        command = kubectl_edit_command("ipaddresspools", cluster.namespace)
+        remedy = Remedy("if that is not intended, restore the pool", command)
+        fault = Finding(
+            "error",
+            "the address is in no pool any more, so the controller takes it away",
+            remedy,
+            grade="follows",
+        )
+        yield from merge_findings("Service", ((key, fault) for key in lost))
 
 
 def explain_refused(mistake: Mistake, namespace: str) -> Finding:
