@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import base64
 import copy
+import json
 import os
 import shlex
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -145,7 +147,7 @@ def _read_bytes(path: Path) -> bytes:
 def _read(path: str) -> dict[str, Any]:
     try:
         content = read_document(_read_bytes(Path(path)))
-    except (OSError, ValueError) as problem:
+    except (OSError, ValueError, RecursionError) as problem:
         raise NoCluster(f"{path}: {problem}") from None
     except yaml.YAMLError as problem:  # its text shows a part of the file, in which there may be a password
         mark = getattr(problem, "problem_mark", None)
@@ -168,4 +170,7 @@ def read_document(data: bytes) -> Any:
 
     Raises ValueError or yaml.YAMLError if the file is invalid.
     """
-    return next(iter(yaml.load_all(data, yaml.CSafeLoader)), None) or {}
+    # PyYAML's own parser refuses JSON with tabs, and that of libyaml crashes on deep nesting.
+    with suppress(ValueError):
+        return json.loads(data) or {}
+    return next(iter(yaml.safe_load_all(data)), None) or {}

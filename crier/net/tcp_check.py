@@ -2,6 +2,9 @@
 
 A *half-open* connection ends after the SYN-ACK, so the server's program never sees it.  Use no other on a
 Service, unless the user asks for it: many servers ban an address that connects and does not log in.
+
+The server can still see an empty connection if the sender lacks `CAP_NET_ADMIN`, its kernel demands that for
+a filter on a TCP socket, and the process stalls for 0.2 s.
 """
 
 from __future__ import annotations

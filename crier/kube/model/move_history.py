@@ -5,6 +5,8 @@
 
 The history is only shown to users, and decides nothing.  With the UID of another Service, it is a copy.
 A stored entry can lack `cause`.
+
+A failover is recorded when `crier.dev/node` follows the VIP, so a VIP that returns within 3 s gets no entry.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@ flows back to a node that returns.
 
 `TakeoverWait.select_awaited` names the exceptions.  Its result applies to a silent peer, to this node's own
 link and to BGP failover, and `crier status` shows it.  A `HiccupClock` says when the wait ends.
+
+Silences add up, and each second in which the node works takes half a second off the sum.  Neither of two
+nodes can tell whose link is congested, so the spare one can take the VIPs for a moment.  BFD does not wait at
+all.
 """
 
 from __future__ import annotations

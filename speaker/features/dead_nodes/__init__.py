@@ -9,4 +9,9 @@ kube-proxy would.  The speakers need not agree, and flows that have had a reply 
     rules.py      the nftables table for such a plan
     flows.py      deletes the conntrack entries of flows that wait for an avoided pod
     feature.py    runs these steps
+
+A speaker does nothing if it has started after the node's death, or if it has lost the API server while its
+kube-proxy has learned of a change.  It needs up to 20 s to notice that loss.  A node that only hangs or
+reboots is avoided while at least half of a Service's ready pods remain.  Of `loadBalancerSourceRanges`, the
+first 64 count, and above 50,000 ranges and pairs of a port and a pod, the largest Services are left out.
 """

@@ -23,6 +23,9 @@ How many blocks a node wants depends on the other nodes:
   remainder as a *reserve* for bursts, which is usually idle and can be released at once.
 
 A set of blocks (`Blocks`) is a bitmask: bit n is block n, and bit 256 is `CATCH_ALL`.
+
+A port serves one flow to each destination, and SNAT begins to fail when three quarters of a node's ports are
+taken.
 """
 
 from __future__ import annotations

@@ -20,4 +20,8 @@ has 192.0.2.200 and is cordoned:
     node_tests.py      compares another node with this one
     vip_flows.py       reads conntrack
     statuses.py        writes the annotations
+
+Both checks miss a fault that hits only large packets, a few of many pods, or clients that never reach the new
+node or that the former one does not know.  With BGP, the nodes that get a cordoned node's traffic are not
+tested.
 """

@@ -127,6 +127,12 @@ def test_a_token_file_that_ends_with_a_newline(content: str | bytes, home: Path)
     assert find_access("config").credentials()["authorization"] == f"Bearer {SECRET}"
 
 
+def test_a_deeply_nested_file_is_refused(home: Path) -> None:
+    (home / "config").write_text("[" * 200_000)
+    with pytest.raises(NoCluster, match="recursion"):
+        find_access("config")
+
+
 def test_a_token_file_is_read_again(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access, "TOKEN_LIFETIME", 0.0)  # the seconds for which a token is cached
     (home / "token").write_text("first")

@@ -5,6 +5,9 @@ computes the wanted spec.  The task `run` writes it, writes it again if someone 
 follows the objects in which FRR-K8s reports the sessions' state.
 
 A `Mirror` is a local copy of objects that a watch keeps up to date.
+
+FRR-K8s reloads all of FRR for each change, so writes are 3 s apart.  A stopping speaker leaves the peers with
+graceful restart in the object, and no timer ends their sessions.
 """
 
 from __future__ import annotations
