@@ -206,22 +206,22 @@ def choose_former_addresses(
     exclusive = [each for each in older if each.exclusive]
     others = [each for each in reversed(reservations) if not present and not each.exclusive]
     for reservation in (*exclusive, *others):
-        family, pool = (
-            family_of_all(reservation.addresses),
-            check_new_addresses(reservation.addresses, request, table),
-        )
-        if (
-            not request.accepts_family(family)
-            or isinstance(pool, Refusal)
-            or requests_other_pool(request, pool.name, table)
-        ):
+        pool = check_new_addresses(reservation.addresses, request, table)
+        if isinstance(pool, Refusal) or requests_other_pool(request, pool.name, table):
             continue
         choice = Choice(pool.name, reservation.addresses)
-        is_offered = (request.pool == pool.name if request.pool else pool.auto_assign) and not pool.uses_dhcp
-        is_as_good = is_offered and family is request.family and _find_risk(choice, table) <= MAX_REUSE_RISK
-        if reservation.exclusive or is_as_good:
+        if reservation.exclusive and request.accepts_family(family_of_all(choice.addresses)):
+            return choice
+        if _is_as_good_as_new(choice, pool, request, table):
             return choice
     return None
+
+
+def _is_as_good_as_new(choice: Choice, pool: Pool, request: AddressRequest, table: AllocationTable) -> bool:
+    """Return whether an automatic choice could have this result."""
+    is_offered = (request.pool == pool.name if request.pool else pool.auto_assign) and not pool.uses_dhcp
+    has_family = family_of_all(choice.addresses) is request.family
+    return is_offered and has_family and _find_risk(choice, table) <= MAX_REUSE_RISK
 
 
 def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:

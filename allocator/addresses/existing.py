@@ -35,6 +35,7 @@ from allocator.addresses.status_write import most_addresses_first
 from allocator.steps import Steps
 from crier.kube.model.addresses import Address, family_of_all
 from crier.kube.model.annotations import ALLOCATED_FROM, FROM_EXTERNAL_IPS
+from crier.kube.model.service import Service
 
 
 class ExistingAddresses:
@@ -102,11 +103,7 @@ class ExistingAddresses:
         if not service.is_load_balancer or not service.cluster_ips:
             self._state.former.forget(key)
             return Release()
-        if key not in self._arrivals or self._arrivals[key][0] != service.uid:
-            if key in self._arrivals:  # deleted and created again, so it has no address of its own yet
-                self._from_external_ips.add(key)
-            until = 0.0 if this_pass.is_first else this_pass.now + RESTORE_WINDOW
-            self._arrivals[key] = service.uid, until, set()
+        self._note_arrival(service, this_pass)
         if request is not None:
             review.events += [events.unknown_annotation(key, text) for text in request.warnings]
         old = review.old_assignment
@@ -129,9 +126,26 @@ class ExistingAddresses:
         if request is None:
             review.events.append(events.no_service_family(key, service.cluster_ips, review.cluster_ip_error))
             return Release()
-        request = review.resolved_request = self._resolve(review, request, present)
+        return self._decide_request(review, self._resolve(review, request, present), present, this_pass.now)
+
+    def _note_arrival(self, service: Service, this_pass: PassInput) -> None:
+        """Open the window in which a restore may write a new Service's status."""
+        key = service.key
+        if key in self._arrivals:
+            if self._arrivals[key][0] == service.uid:
+                return
+            self._from_external_ips.add(key)  # deleted and created again, so it has no address of its own yet
+        until = 0.0 if this_pass.is_first else this_pass.now + RESTORE_WINDOW
+        self._arrivals[key] = service.uid, until, set()
+
+    def _decide_request(
+        self, review: ServiceReview, request: AddressRequest, present: tuple[Address, ...], now: float
+    ) -> Decision:
+        """Decide for a valid Service, while pools exist, whether it keeps its `present` addresses."""
+        key, old = review.service.key, review.old_assignment
+        review.resolved_request = request
         self._table.set_requested(key, request.addresses)
-        is_restored = self._reserve_restored(review, request, this_pass.now)
+        is_restored = self._reserve_restored(review, request, now)
         if is_restored and old and any(self._table.explain_host_or_reservation(ip, key) for ip in present):
             return Allocate(request)  # restored Services may have each other's addresses, so one must let go
         assignment = self._assign_again(review, request)
