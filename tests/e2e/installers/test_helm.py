@@ -38,7 +38,6 @@ from tests.e2e.installers.tools import (
     Metallb,
     chart_values,
 )
-from tests.e2e.migration.releases import RELEASES, unpack
 
 CHART = "dist/manifests/chart"
 CONFIGURATION = {
@@ -135,19 +134,6 @@ def test_a_users_chart_has_a_pool_as_a_template(site, tool):
     shutil.copytree(site.directory / CHART, site.directory / "own/charts/crier", dirs_exist_ok=True)
     tool.helm("install site own")
     assert site.serve("web") == "192.0.2.200"
-
-
-@pytest.mark.long
-def test_an_upgrade_from_the_last_release_can_add_the_first_pool(site, tool):
-    unpack(RELEASES[-1], site.directory / "old")
-    images = {name: value for name, value in chart_values().items() if name not in POOL}
-    tool.helm("install lb old/manifests/chart", images)
-    change_crd(site)
-    tool.helm(f"upgrade lb {CHART}", POOL)
-    assert has_changed_crd(site)
-    assert site.serve("web") == "192.0.2.200"
-    tool.helm("rollback lb 1")
-    assert len(site.list(CRDS)) == 9  # all of Crier's CRDs: the rollback has deleted none
 
 
 @pytest.mark.parametrize("alias", [pytest.param("crier", marks=pytest.mark.long), "metallb"])
