@@ -65,7 +65,7 @@ def offer(flags: argparse.ArgumentParser) -> None:
 
 def _choices(prefix: str, action: argparse.Action, parsed_args: argparse.Namespace, **_: Any) -> list[str]:
     """Return the file names, or the names of API objects, that can be the value of an argument."""
-    kind = KINDS.get(str(action.metavar))
+    kind = KINDS.get(str(action.metavar).removesuffix("|ADDRESS"))
     if kind is None:
         return list(FilesCompleter()(prefix)) if "FILE" in str(action.metavar or action.dest).upper() else []
     if "kubeconfig" not in parsed_args:  # the subcommand needs no cluster
