@@ -58,7 +58,7 @@ def run_suggested_command(edit: str = "") -> Step:
     """
 
     async def step(stage: Stage) -> None:
-        if stage.remedy:
+        if stage.remedy.words:
             await trio.to_thread.run_sync(stage.run_remedy, edit)
 
     return step

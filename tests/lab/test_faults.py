@@ -16,6 +16,7 @@ from typing import Any, cast
 
 import pytest
 
+from crier.ops.remedies import Remedy
 from lab.api import start_api_process
 from lab.errors import LabError
 from lab.faults import configuration, network, nodes, routes
@@ -101,10 +102,10 @@ def test_the_command_of_a_remedy_runs_on_the_node_that_it_names(stage: Stage) ->
     asked: list[tuple[str, str]] = []
     here = Stage(stage.cluster)
     here.run = lambda host, command: asked.append((host, command)) or ""  # type: ignore[method-assign]
-    here.remedy = "it has an MTU of 1400, and node-1 has 1500; on node-2: ip link set eth0 mtu 1500"
+    here.remedy = Remedy("it has an MTU of 1400, and node-1 has 1500; on node-2", "ip link set eth0 mtu 1500")
     here.run_remedy("")
     assert asked == [("node-2", "ip link set eth0 mtu 1500")]
-    here.remedy = "look at the switch"
+    here.remedy = Remedy("look at the switch")
     with pytest.raises(LabError, match="no command"):
         here.run_remedy("")
 
@@ -112,6 +113,6 @@ def test_the_command_of_a_remedy_runs_on_the_node_that_it_names(stage: Stage) ->
 @pytest.mark.system
 def test_the_command_of_a_remedy_edits_the_object_that_it_names(stage: Stage) -> None:
     here = Stage(stage.cluster)
-    here.remedy = "correct it: kubectl -n metallb-system edit ipaddresspool lan"
+    here.remedy = Remedy("correct it", "kubectl -n metallb-system edit ipaddresspool lan")
     here.run_remedy("s/172.30.0.250/172.30.0.240/")  # the lab's pool is 172.30.0.200-172.30.0.250
     assert "172.30.0.200-172.30.0.240" in here.object("pool/lan")["spec"]["addresses"]
