@@ -3,6 +3,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final
@@ -10,6 +11,7 @@ from typing import Final
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.internal.conjecture import providers
+from trio._core import _thread_cache  # trio has no public way to end its idle threads
 
 from lab import cluster
 from lab.comparison import metallb
@@ -135,3 +137,12 @@ def dashboard_reader(progress: Progress) -> Path:
 def helm_program(progress: Progress) -> Path:
     """Helm.  A test that runs it names this fixture, so that Helm is there before the first test."""
     return helm.program(progress)
+
+
+@pytest.fixture(autouse=True)
+def own_worker_threads(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Keep the worker threads that trio starts inside a network namespace from serving later tests."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.node.get_closest_marker("netns"):
+            patch.setattr(_thread_cache, "THREAD_CACHE", _thread_cache.ThreadCache())
+        yield
