@@ -17,6 +17,7 @@ from typing import Final
 from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
 from crier.diagnosis.dynamic_pools import describe_origin
 from crier.diagnosis.vips import VipLine
+from crier.election.reason_texts import describe_reason
 from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerDocument, SpeakerMember
 from crier.kube.model.dynamic_pools import DynamicState
@@ -83,6 +84,8 @@ class NodeLine:
     """True if the speaker does not run, for example during an update, but the node keeps its VIPs."""
     hung: bool = False
     """True if that speaker has vanished unannounced, or the node seems to reboot.  It can still have VIPs."""
+    doubt: str = ""
+    """The code of the reason for which the node comes last for all VIPs, such as `cordoned`; "" if none."""
 
     @property
     def is_reached_by_all(self) -> bool:
@@ -91,10 +94,10 @@ class NodeLine:
 
     @property
     def is_unusual(self) -> bool:
-        """True if the node has a fault, or is drained or excluded.  Of many nodes, only these are shown."""
+        """True if the node has a fault, or should get no VIPs.  Of many nodes, only these are shown."""
         all_established = all(session.state == ESTABLISHED for session in self.bgp)
         is_healthy = self.is_reached_by_all and all_established
-        return not is_healthy or bool(self.draining or self.excluded or self.error)
+        return not is_healthy or bool(self.draining or self.excluded or self.doubt or self.error)
 
     @property
     def note(self) -> str:
@@ -111,6 +114,8 @@ class NodeLine:
             notes.append("its speaker has crashed, or the node hangs or reboots")
         elif self.away or self.error:
             notes.append(AWAY_NOTE if self.away else self.error)
+        elif self.doubt:
+            notes.append(describe_reason(self.doubt))
         return "; ".join(notes)
 
 
@@ -198,6 +203,7 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     away = {name for name, states in by_member.items() if all(member.away for member in states)}
     vip_counts = Counter(vip.owner if vip.owner in away else node for vip in vips for node in vip.answering)
     timeouts = _find_longest_timeouts(cluster)
+    doubts = {name: doubt.reason for name, doubt in cluster.node_doubts.items()}
 
     def summarize(name: str) -> NodeLine:
         node, speaker, reports = cluster.nodes.get(name), speakers.get(name), by_member.get(name, Counter())
@@ -219,6 +225,7 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
             # More than half of the other speakers must say so.
             away=2 * sum(count for member, count in reports.items() if member.away) > reports.total(),
             hung=2 * sum(count for member, count in reports.items() if member.hung) > reports.total(),
+            doubt=doubts.get(name, ""),
         )
         return _add_own_report(line, speaker.document) if speaker and speaker.document else line
 

@@ -18,6 +18,7 @@ SLOW_WEBHOOK: Final = (
 )
 """The controller's Lease passes admission, and so do the two reviews by which a pod authorizes `crier`."""
 API_BLOCKED: Final = "a network policy or firewall blocks its API connections"
+NODE_DOWN: Final = "its node is down, or cut off"
 _NO_ROUTE_TO_API: Final = f"{NOT_REVIEWED}: network is unreachable"
 _OF_OTHER_PROGRAM: Final = r"\btls\b|\bssl\b|http response|does not serve|not the requested document"
 
@@ -33,8 +34,11 @@ def is_port_taken(pod: ProgramPod, error: str) -> bool:
     return pod.component == "speaker" and bool(is_foreign) and "timeout" not in error
 
 
-def list_causes(pod: ProgramPod, error: str) -> tuple[str, ...]:
-    """Return the causes that the error does not rule out, the likeliest first."""
+def list_causes(pod: ProgramPod, error: str, *, may_be_down: bool = False) -> tuple[str, ...]:
+    """Return the causes that the error does not rule out, the likeliest first.
+
+    `may_be_down`: no other speaker has said whether it reaches the pod's node.
+    """
     port = f"port {pod.metrics_port}"
     firewall = f"a network policy or firewall blocks the API server's access to {port}"
     if is_port_taken(pod, error):
@@ -51,9 +55,9 @@ def list_causes(pod: ProgramPod, error: str) -> tuple[str, ...]:
             "its node has no route, or no rule of kube-proxy, for the API's ClusterIP",
         ),
         "connection refused": (f"it does not listen on {port}", f"a firewall rejects connections to {port}"),
-        "no route to host|is unreachable": ("its node is down, or cut off", firewall),
-        "i/o timeout|connect timeout": (firewall, "its node is down, or cut off"),
-        "no answer|timed out|timeout": (firewall, "it hangs", SLOW_WEBHOOK),
+        "no route to host|is unreachable": (NODE_DOWN, firewall),
+        "i/o timeout|connect timeout": (firewall, NODE_DOWN),
+        "no answer|timed out|timeout": (*[NODE_DOWN] * may_be_down, firewall, "it hangs", SLOW_WEBHOOK),
     }
     matches = (
         causes for pattern, causes in causes_by_pattern.items() if re.search(pattern, error, re.IGNORECASE)

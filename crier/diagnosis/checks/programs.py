@@ -96,9 +96,19 @@ def _explain_no_leader(survey: Survey) -> Finding:
         return Finding("error", text, remedy, grade="seen")
     first = next((each for each in controllers if each.document), controllers[0])
     next_step = survey.advise_reading_log(first.pod.name)
+    nodes = make_subjects("Node", *(each.pod.node for each in controllers))
     if first.document:
         causes = "another one has just ended", API_BLOCKED, "it may not write its Lease", SLOW_WEBHOOK
         return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
+    if _is_starting(survey, first.pod):
+        return Finding(
+            "warning",
+            "the controller is starting",
+            next_step,
+            grade="seen",
+            symptom=Symptom.NODE_SILENT,
+            suspects=nodes,
+        )
     # If no speaker responds either, the controller may work, and the API server just cannot reach the pods.
     severity: Severity = "error" if survey.cluster.speaker_reports else "warning"
     return Finding(
@@ -108,7 +118,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
         grade="possible",
         causes=list_causes(first.pod, first.error),
         symptom=Symptom.NODE_SILENT | Symptom.POD_SILENT,
-        suspects=make_subjects("Node", *(each.pod.node for each in controllers)),
+        suspects=nodes,
     )
 
 
@@ -279,7 +289,7 @@ def _explain_silent_speaker(survey: Survey, node: NodeLine, pod: ProgramPod) -> 
             "look for its default route", node.name, "ip", family, "route", "show", "default"
         )
         finding = replace(finding, remedy=remedy, explains=Symptom.CLIENTS_FAIL)
-    return replace(finding, causes=list_causes(pod, node.error))
+    return replace(finding, causes=list_causes(pod, node.error, may_be_down=not node.asked))
 
 
 @check("versions")

@@ -33,15 +33,17 @@ from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem, overview
 from crier.diagnosis.vips import VipLine
 from crier.inspect import reader
-from crier.inspect.cluster import ClusterState
+from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.pod_client import PodClient, Unreachable, Via
 from crier.inspect.reader import ClusterReader
+from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.model.service import Service
+from crier.kube.model.timestamps import format_time
 from crier.ops.http.server import REQUEST_TIMEOUT
 from tests.allocator.features.page.builders import overview_with_a_move
-from tests.crier_cli.builders import change_vips, cluster
+from tests.crier_cli.builders import NODES, change_documents, change_vips, cluster, pod
 from tests.speaker.controlplane.builders import service
 from tests.speaker.controlplane.lab import open_cluster
 
@@ -235,6 +237,28 @@ def test_the_timeline_draws_no_owner_that_no_speaker_confirms() -> None:
     silent = replace(summary, vips=(replace(summary.vips[0], answering=()),))
     (row,) = find_announcements(silent, 1_800_000_000.0).values()
     assert row[-1].node == f"{summary.vips[0].owner}?"
+
+
+@pytest.mark.parametrize(("doubt", "words"), [("cordoned", "it is cordoned"), ("flapping", "keeps failing")])
+def test_the_table_of_nodes_shows_a_doubt_without_reading_the_nodes(doubt: str, words: str) -> None:
+    members = tuple(SpeakerMember(name, reachable=True, doubt=doubt * (name == "iris2")) for name in NODES)
+    state = change_documents(
+        replace(cluster(), unread={"nodes": "not needed"}).mark_unread(), members=members
+    )
+    assert re.search(f"iris2<br><small>[^<]*{words}", html.page(overview(state), "1"))
+
+
+def test_a_controller_that_starts_gets_no_causes() -> None:
+    starting = replace(pod("c", "controller", ready=False), changed=format_time(cluster().read_at))
+    (problem,) = overview(replace(cluster(), controllers=(Controller(starting, error="no answer"),))).problems
+    assert (problem.text.summary, problem.text.causes) == ("the controller is starting", ())
+
+
+@pytest.mark.parametrize(("silent", "is_first_cause"), [(NODES, True), (["iris2"], False)])
+def test_if_no_speaker_answers_the_nodes_may_be_down(silent: list[str], is_first_cause: bool) -> None:
+    problems = overview(cluster(silent=silent)).problems
+    (problem,) = (each for each in problems if each.check == "speakers")
+    assert (problem.text.causes[0] == "its node is down, or cut off") == is_first_cause
 
 
 def test_a_node_that_gossip_has_forgotten_is_unreachable() -> None:
