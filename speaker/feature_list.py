@@ -101,6 +101,14 @@ PERSISTENCE: Final = FeatureEntry(
     fallback="stop_forwarding",
     dataplane="persistence.dataplane:BpfProgramHolder",
 )
+# Tells from the counters of that BPF program whether ports reply to their clients.
+CLIENTS: Final = FeatureEntry(
+    "client health",
+    "clients.feature:ClientHealth",
+    is_configured=lambda situation: situation.settings.keep_connections and situation.settings.membership,
+    safe_state="failing clients of this node are not reported, and start no test",
+    needs=(PERSISTENCE,),
+)
 # Lets a VIP move between two working nodes only if that harms no client.
 HANDOVERS: Final = FeatureEntry(
     "planned moves",
@@ -194,6 +202,7 @@ DHCP: Final = FeatureEntry(
 FEATURES: Final = (
     DEAD_NODES,
     PERSISTENCE,
+    CLIENTS,
     HANDOVERS,
     SERVING,
     SYMMETRIC_ROUTING,

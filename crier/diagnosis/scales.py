@@ -54,11 +54,25 @@ STATUS_OF_SEVERITY: Final[Mapping[Severity, StatusSeverity]] = {
 }
 
 Health: TypeAlias = Literal[
-    "ok", "moving", "unanswered", "several", "conflict", "anomaly", "unserved", "unknown"
+    "ok",
+    "moving",
+    "unanswered",
+    "several",
+    "conflict",
+    "anomaly",
+    "unserved",
+    "failing",
+    "partial",
+    "unknown",
 ]
-"""Whether clients reach one VIP, by what the speakers have observed."""
-HEALTH_IN_WORDS: Final[Mapping[Health, str]] = {
-    "ok": "only the owner answers",
+"""Whether clients reach one VIP, by what the speakers have observed.  `ok` says that no fault is known."""
+ANNOUNCED: Final = "announced"
+"""What people read instead of `ok`, unless real clients have been served."""
+HEALTH_IN_WORDS: Final[Mapping[str, str]] = {
+    "ok": "clients have been served in the last minute",
+    ANNOUNCED: "only the owner answers, but no client shows whether it works",
+    "failing": "it reaches its node, but its clients get no reply",
+    "partial": "some of its clients get no reply",
     "moving": "it is moving to another node",
     "unanswered": "no host answers",
     "several": "several nodes answer",
@@ -71,7 +85,7 @@ HEALTH_IN_WORDS: Final[Mapping[Health, str]] = {
 SEVERITY_OF_HEALTH: Final[Mapping[Health, Severity]] = {
     "ok": "ok",
     "unknown": "skipped",
-    "moving": "warning",
+    **dict.fromkeys(("moving", "failing", "partial"), "warning"),
     **dict.fromkeys(("unanswered", "several", "conflict", "anomaly", "unserved"), "error"),
 }
 """The severity of the finding that says why a VIP has this health."""
@@ -109,8 +123,8 @@ def decide_verdict(*, has_fault: bool, is_proven: bool, passes_any: bool) -> Ver
 TONES: Final[Mapping[str, str]] = {
     **dict.fromkeys(("ok", "alive", "yes"), "good"),
     **dict.fromkeys(("moving", "unknown", "suspect", "away", "warning", "warn", "partial"), "warn"),
-    **dict.fromkeys(("unanswered", "several", "conflict", "anomaly", "unserved"), "bad"),
     **dict.fromkeys(("dead", "unreachable", "error", "fail"), "bad"),
+    **dict.fromkeys(("unanswered", "several", "conflict", "anomaly", "unserved", "failing"), "bad"),
     **dict.fromkeys(("left", "skipped", "no"), "plain"),
     "info": "info",
 }

@@ -84,7 +84,7 @@ def plan_rebalancing(
         vip.address: vip.owner
         for vip in vips
         if not vip.is_node_address
-        if vip.owner and (vip.health == "ok" or (vip.health == "unknown" and vip.answering == (vip.owner,)))
+        if vip.owner and (vip.is_announced or (vip.health == "unknown" and vip.answering == (vip.owner,)))
     }
     working = frozenset(node.name for node in nodes if node.is_reached_by_all and not node.draining)
     counts = Counter(owners.values())  # the number of VIPs on each node

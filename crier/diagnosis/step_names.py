@@ -49,7 +49,7 @@ class StepName(StrEnum):
     CLIENT = "client"
     """A connection over the LAN, from another node or from this machine."""
     REPLIES = "replies"
-    """The replies to real clients that a node's conntrack has seen."""
+    """Whether real clients get replies, as the nodes count them."""
     HERE = "here"
     """A test from this machine that proves nothing, or was not sent."""
     PING = "ping"

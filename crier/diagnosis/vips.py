@@ -17,7 +17,7 @@ from typing import Final
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.message import Message
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.scales import Health
+from crier.diagnosis.scales import ANNOUNCED, Health
 from crier.diagnosis.vip_health import VipHealth
 
 NODE_PROTOCOL: Final = "node"
@@ -76,7 +76,7 @@ class VipLine:
     bgp_nodes: tuple[str, ...]
     """Nodes that have sent its route to a BGP peer.  BGP does not say whether the peer accepts it."""
     health: Health
-    """Whether clients reach it, by what the speakers have observed."""
+    """Whether clients reach it, by what the speakers have observed.  `ok` says that no fault is known."""
     note: str
     """What is wrong or unusual, in a few words; "" if nothing is."""
     shares: Mapping[str, float] = field(default_factory=dict)
@@ -89,6 +89,19 @@ class VipLine:
     """The code of the reason for which the owner has the VIP, such as `placed`; "" if none is reported."""
     reason_until: float = 0.0
     """The Unix time at which that reason ends; 0 if that is not known."""
+    serves_clients: bool = False
+    """True if the health is `ok`, and real clients have been served in the last minute.  Otherwise the tables
+    say `announced` instead of `ok`.
+    """
+
+    @property
+    def shown_health(self) -> str:
+        return ANNOUNCED if self.health == "ok" and not self.serves_clients else self.health
+
+    @property
+    def is_announced(self) -> bool:
+        """True if no fault is known but the failures of clients."""
+        return self.health in ("ok", "partial", "failing")
 
     @property
     def is_node_address(self) -> bool:
@@ -138,6 +151,7 @@ def make_vip_line(observed: Observations, layer2: Sequence[str], vip_health: Vip
         cause=Cause.from_finding(vip_health.cause) if vip_health.cause else None,
         reason=decided.reason if decided else "",
         reason_until=decided.reason_until if decided else 0.0,
+        serves_clients=vip_health.serves_clients,
     )
 
 

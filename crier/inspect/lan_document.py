@@ -1,7 +1,7 @@
 """Defines a speaker's response to `/why?service=NAMESPACE/NAME&to=NODE,NODE`, which `crier why` requests.
 
 For this request, the speaker acts as a client: it sends TCP SYNs for the Service's address over the LAN to
-the named nodes.  It also reports from conntrack whether its own node has replied to real clients.
+the named nodes.
 
 The named nodes are those that serve the Service.  `crier why` asks a few speakers, so that each of these
 nodes is tested from another node.  A serving node also tests the Service itself, on the ports of
@@ -23,8 +23,6 @@ MAX_TARGETS: Final = 2 * MAX_PORTS
 """Largest number of combinations of node, address and port that one request tests."""
 SYNS: Final = 3
 """Number of SYNs for each combination.  One can get lost, and each can go to another pod."""
-RECENT_REPLY: Final = 60
-"""Seconds for which a client's flow counts after its last packet."""
 
 
 def select_ports(ports: Iterable[ServicePort]) -> list[ServicePort]:
@@ -49,31 +47,9 @@ class LanConnection(msgspec.Struct, frozen=True):
     """Number of resets."""
 
 
-class ClientFlows(msgspec.Struct, frozen=True):
-    """The recent flows in a node's conntrack from hosts outside the cluster to one port of a Service."""
-
-    address: str
-    protocol: str
-    port: int
-    is_routed: bool = False
-    """True for the clients behind a router, False for those in a subnet of the node."""
-    replied: int = 0
-    """The number of flows with a reply; for TCP and SCTP, with a complete handshake."""
-    unreplied: int = 0
-    """The number of UDP flows without a reply."""
-    age: int = 0
-    """Seconds since the last packet of a flow with a reply."""
-    quiet: int = 0
-    """The number of open TCP connections without a recent packet.  They do not count as `replied`."""
-    stalled: int = 0
-    """The number of TCP handshakes whose SYN-ACK the client has not acknowledged."""
-
-
 class LanDocument(msgspec.Struct, frozen=True):
     """The whole response.  `node` is the node of the speaker."""
 
     node: str
     over_lan: tuple[LanConnection, ...] = ()
     """Empty if the Service has no TCP port."""
-    clients: tuple[ClientFlows, ...] = ()
-    """Empty if an eBPF plugin bypasses conntrack."""

@@ -122,7 +122,7 @@ def vips_table(vips: Iterable[VipLine]) -> Table:
             vip.pool or "-",
             comma_list(vip.protocols),
             vip.owner or "-",
-            colour_state(vip.health),
+            colour_state(vip.shown_health),
             "; ".join(notes),
         )
     return table
@@ -132,13 +132,13 @@ def vip_groups_table(vips: Iterable[VipLine]) -> Table:
     """Return a short table for many VIPs, which counts them by pool, protocol and health."""
     groups: dict[tuple[str, str, str], list[VipLine]] = {}
     for vip in vips:
-        groups.setdefault((vip.pool or "-", comma_list(vip.protocols), vip.health), []).append(vip)
+        groups.setdefault((vip.pool or "-", comma_list(vip.protocols), vip.shown_health), []).append(vip)
     table = Table(
         "POOL", "PROTOCOL", "HEALTH", "VIPS", "FIRST", "LAST", title="VIPs", optional=("LAST", "PROTOCOL")
     )
     # Groups that are not healthy come first.
     for (pool, protocols, health), group in sorted(
-        groups.items(), key=lambda item: (item[0][2] == "ok", item[0])
+        groups.items(), key=lambda item: (item[1][0].health == "ok", item[0])
     ):
         first, last = group[0].address, group[-1].address
         table.add_row(pool, protocols, colour_state(health), str(len(group)), first, last)

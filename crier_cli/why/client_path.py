@@ -3,11 +3,11 @@
 Each row is one port, and has an outcome for each of four places:
 
 - the serving nodes, which get the VIP's packets, have connected to the VIP themselves;
-- real clients have flows in the conntrack of these nodes, or of a former owner;
+- real clients have made attempts, which these nodes count;
 - other nodes have sent TCP SYNs over the LAN to the serving nodes;
 - this machine, on which `crier` runs, has resolved the VIP by ARP or NDP, and connected to it.
 
-Speakers have run the first three tests.  Say node-1 serves the VIP, and accepts all SYNs of node-2 for port
+Speakers report the first three.  Say node-1 serves the VIP, and accepts all SYNs of node-2 for port
 80, but this machine is behind a router, and gets no connection.  The row then has `ok` for other nodes, and
 `inconclusive` for this machine.  On the nodes' LAN, that would be `fail`, or `partial` if some connections
 worked.  The results also become *steps*, the lines of the output.
@@ -19,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -27,20 +27,26 @@ from crier.diagnosis.admission import Admissions
 from crier.diagnosis.checks.client.arp import THIS_MACHINE, check_neighbor_entry, judge_replies
 from crier.diagnosis.checks.client.connections import FailureExplainer, check_stalled_clients
 from crier.diagnosis.checks.return_path import find_asymmetry
+from crier.diagnosis.checks.vip.clients import explain_failing_clients
 from crier.diagnosis.finding import Finding, step_finding
-from crier.diagnosis.observer import find_skip_reason
+from crier.diagnosis.observer import find_skip_reason, read_clients
 from crier.diagnosis.scales import OUTCOME_OF_SEVERITY, Outcome
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import ClientFlows, LanConnection
+from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import LocalProbe
+from crier.inspect.port_clients import FAILING, PARTIAL, ROUTED, SERVED, UNREPLIED, PortClients
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy
 from crier.ops.text import format_age, format_ranges, short_list
 from crier_cli.why.port_table import PortRow, combine
 
+MAX_FAULT_AGE: Final = 3
+"""Seconds after which the last failure of a client may predate a test that has just succeeded."""
+MAX_CLIENT_STEPS: Final = 3
+"""Largest number of ports and nodes of one VIP whose failing clients get a step.  The table has all ports."""
 TestsBySender: TypeAlias = Mapping[str, Sequence[LanConnection]]
 """The speakers' test connections, by the node that sent them."""
 ResultsBySender: TypeAlias = Mapping[str, LanConnection]
@@ -111,8 +117,8 @@ class PortResults(NamedTuple):
 
     steps: list[Finding]
     rows: list[PortRow]
-    replies: list[ClientFlows]
-    """The flows of real clients which prove that a port works."""
+    replies: list[PortClients]
+    """The reports about real clients which prove that a port works."""
 
 
 class ClientPath:
@@ -125,25 +131,23 @@ class ClientPath:
         self._explainer = FailureExplainer(cluster, vip, self._admission)
         self._rows: dict[tuple[str, int], PortRow] = {}
 
-    def judge(
-        self, tests: TestsBySender, local: LocalProbe | None, clients: Mapping[str, Sequence[ClientFlows]]
-    ) -> PortResults:
-        """Return the steps, and a row for each port.  `clients`: the flows in each node's conntrack."""
+    def judge(self, tests: TestsBySender, local: LocalProbe | None) -> PortResults:
+        """Return the steps, and a row for each port."""
         address, ports = self._vip.address, self._service.ports
         self._rows = {
             (each.protocol, each.port): PortRow(address, each.protocol, each.port) for each in ports
         }
         self._judge_own_tests()
-        evidence = list(self._list_evidence(clients))
-        current = [flows for node, flows in evidence if node in self._vip.serving_nodes]
-        replies = self._judge_clients(current)
+        clients = list(self._list_clients())
+        replies = [each for _, each in clients if each.state == SERVED and each.served]
+        for each in replies:
+            self._enter_clients(each, "ok")
         steps = self._judge_other_nodes(tests, local)
         if local is not None:  # last, because the meaning of its failure depends on the other places
             steps += self._judge_this_machine(local)
-        stalls = list(check_stalled_clients(self._vip, current))
-        if not stalls:
-            replies += self._judge_earlier_clients([flows for _, flows in evidence])
-        steps += [*_describe_replies(replies), *stalls]
+        steps += _describe_replies(replies)
+        steps += self._judge_failing_clients(clients)
+        steps += check_stalled_clients(self._vip, [each for _, each in clients])
         return PortResults(steps, [row for _, row in sorted(self._rows.items())], replies)
 
     def _get_row(self, protocol: str, port: int) -> PortRow:
@@ -173,57 +177,48 @@ class ClientPath:
             return test.address == self._vip.address
         return bool(test.error) and (":" in test.address) == (":" in self._vip.address)
 
-    def _list_evidence(
-        self, clients: Mapping[str, Sequence[ClientFlows]]
-    ) -> Iterator[tuple[str, ClientFlows]]:
-        """Yield the flows to the VIP with their node, if that serves the VIP, or keeps its former clients.
+    def _list_clients(self) -> Iterator[tuple[str, PortClients]]:
+        """Yield what each serving node has counted on the Service's ports.
 
         A UDP reply proves nothing if it takes an asymmetric return path: a router may have dropped it.
         """
-        reports = self._cluster.speaker_reports
-        keeping = {
-            node for node, each in reports.items() if each.keeping.enabled and not each.keeping.problem
-        }
-        for node in sorted((self._vip.serving_nodes | keeping) & clients.keys()):
+        by_node = read_clients(self._cluster).get(self._vip.address, {})
+        for node in sorted(self._vip.serving_nodes & by_node.keys()):
             asymmetry = find_asymmetry(self._cluster, node, self._vip)
             # Replies leave by another interface than the requests came in, unless a gateway in the pool's
             # annotation `crier.dev/gateways` routes them back the same way.
             is_asymmetric = asymmetry is not None and not asymmetry.has_active_gateway
-            for flows in (flows for flows in clients[node] if flows.address == self._vip.address):
-                # `is_routed`: these clients are behind a router.
-                may_be_dropped = flows.protocol == "UDP" and flows.is_routed and is_asymmetric
-                if not (may_be_dropped and _is_mostly_replied(flows)):
-                    yield node, flows
+            for each in (each for each in by_node[node] if (each.protocol, each.port) in self._rows):
+                unproven = {ROUTED} if is_asymmetric and each.protocol == "UDP" else set()
+                yield node, msgspec.structs.replace(each, served=tuple({*each.served} - unproven))
 
-    def _judge_clients(self, current: Sequence[ClientFlows]) -> list[ClientFlows]:
-        """Enter the recent flows on the serving nodes, and return those which prove that a port works."""
-        for flows in current:
-            row = self._get_row(flows.protocol, flows.port)
-            if _is_mostly_replied(flows):
-                self._rows[flows.protocol, flows.port] = replace(row, clients="ok")
-            elif flows.unreplied:
-                self._rows[flows.protocol, flows.port] = replace(row, clients=row.clients or "inconclusive")
-        return list(filter(_is_mostly_replied, current))
+    def _enter_clients(self, clients: PortClients, outcome: Outcome) -> None:
+        row = self._get_row(clients.protocol, clients.port)
+        self._rows[clients.protocol, clients.port] = replace(row, clients=combine((row.clients, outcome)))
 
-    def _judge_earlier_clients(self, evidence: Sequence[ClientFlows]) -> list[ClientFlows]:
-        """Enter quiet connections and the flows on former owners, and return those that count.
+    def _judge_failing_clients(self, clients: Iterable[tuple[str, PortClients]]) -> list[Finding]:
+        """Enter the ports whose clients get no reply, and return their steps.  The tests must be entered."""
+        steps, range_ports = [], self._service.range_ports
+        for node, each in clients:
+            is_unreplied_udp = (each.protocol, each.state) == ("UDP", UNREPLIED)
+            is_closed = is_unreplied_udp and each.is_refused and ("UDP", each.port) not in range_ports
+            if each.state in (FAILING, PARTIAL) or is_closed:
+                step = replace(explain_failing_clients(node, each, self._service.key), check=StepName.REPLIES)
+                if self._is_fault(each):
+                    self._enter_clients(each, "partial" if each.state == PARTIAL else "fail")
+                    steps.append(step)
+                else:
+                    self._enter_clients(each, "inconclusive")
+                    steps.append(replace(step, severity="warning"))
+            elif is_unreplied_udp:  # some applications send no reply
+                self._enter_clients(each, "inconclusive")
+        return sorted(steps, key=lambda step: step.severity != "error")[:MAX_CLIENT_STEPS]
 
-        They say nothing about new clients.  So they count only for a port that has no newer flows, has failed
-        no test, and with TCP has just accepted a SYN.
-        """
-
-        def counts(flows: ClientFlows) -> bool:
-            row = self._get_row(flows.protocol, flows.port)
-            if row.clients or row.has_failed or row.this_machine == "inconclusive":
-                return False
-            return row.protocol != "TCP" or "ok" in (row.this_machine, row.other_nodes, row.serving_nodes)
-
-        counted = [
-            flows for flows in evidence if (flows.quiet or _is_mostly_replied(flows)) and counts(flows)
-        ]
-        for port in {(flows.protocol, flows.port) for flows in counted}:
-            self._rows[port] = replace(self._get_row(*port), clients="ok")
-        return counted
+    def _is_fault(self, clients: PortClients) -> bool:
+        """Return False for failures that a policy may intend, or that a newer test contradicts."""
+        row = self._get_row(clients.protocol, clients.port)
+        is_outdated = clients.age > MAX_FAULT_AGE and "ok" in (row.this_machine, row.other_nodes)
+        return (clients.has_known_clients or clients.is_refused) and not is_outdated
 
     def _judge_other_nodes(self, tests: TestsBySender, local: LocalProbe | None) -> list[Finding]:
         """Enter the SYNs that nodes have sent over the LAN, and return their steps.
@@ -303,23 +298,13 @@ class ClientPath:
             yield step_finding(StepName.CLIENT, "ok", f"{local.address}: port {ports} answers {THIS_MACHINE}")
 
 
-def _is_mostly_replied(flows: ClientFlows) -> bool:
-    return flows.replied > flows.unreplied
-
-
-def _describe_replies(replies: Sequence[ClientFlows]) -> Iterator[Finding]:
+def _describe_replies(replies: Sequence[PortClients]) -> Iterator[Finding]:
     """Yield a step for each protocol on which real clients of one address have got replies."""
-    if quiet := [each for each in replies if not each.replied]:
-        ports, total = format_ranges(each.port for each in quiet), sum(each.quiet for each in quiet)
-        text = f"TCP port {ports} has open connections of clients ({total}), quiet for over a minute"
-        yield step_finding(StepName.REPLIES, "ok", f"{quiet[0].address}: {text}")
-    for protocol in sorted({each.protocol for each in replies if each.replied}):
-        flows = [each for each in replies if each.replied and each.protocol == protocol]
-        replied, age = sum(each.replied for each in flows), min(each.age for each in flows)
-        count = f"{replied} of {replied + sum(each.unreplied for each in flows)} flows"
-        ports = format_ranges(each.port for each in flows)
-        text = f"{protocol} port {ports} replied to clients {format_age(age)} ({count})"
-        yield step_finding(StepName.REPLIES, "ok", f"{flows[0].address}: {text}")
+    for protocol in sorted({each.protocol for each in replies}):
+        served = [each for each in replies if each.protocol == protocol]
+        ports, age = format_ranges(each.port for each in served), min(each.age for each in served)
+        text = f"{served[0].address}: {protocol} port {ports} replied to clients {format_age(age)}"
+        yield step_finding(StepName.REPLIES, "ok", text)
 
 
 def _read_outcome(failure: Finding) -> Outcome:

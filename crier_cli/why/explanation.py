@@ -40,7 +40,7 @@ MAIN_STEPS: Final = (
     StepName.ANSWER,  # which node responds to ARP or NDP, according to the speakers
     StepName.BGP,
     StepName.CLIENT,  # a test connection over the LAN, from another node or from this machine
-    StepName.REPLIES,  # replies to real clients, seen in a node's conntrack
+    StepName.REPLIES,  # replies to real clients, as the nodes count them
     StepName.BGP_FAILOVER,
     StepName.LAN,  # which host has replied to an ARP or NDP request on the LAN
     StepName.PORT,  # a node's own test connection to the VIP

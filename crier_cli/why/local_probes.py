@@ -48,11 +48,11 @@ NEEDS_LINUX: Final = f"half-open connections need Linux, and {REACH_APPLICATION}
 
 
 async def probe_from_this_machine(
-    command: Command, cluster: ClusterState, service: Service, connecting: trio.Lock | None = None
+    command: Command, cluster: ClusterState, service: Service
 ) -> tuple[LocalProbe, ...]:
     """Test each address of a Service.  Raises CliError if `--lan INTERFACE` cannot send raw frames.
 
-    All addresses are resolved at once.  Their connections take turns with the lock `connecting`.
+    All addresses are resolved at once.  Their connections take turns.
     """
     interface = command.options.lan
     require_raw_socket_on(interface)
@@ -71,7 +71,7 @@ async def probe_from_this_machine(
     full_ports = main_ports if command.options.reach_application else []
     addresses = list(filter(parse_address_or_none, service.ingress_ips))
     tests: dict[str, LocalProbe] = {}
-    turn = connecting or trio.Lock()
+    turn = trio.Lock()
 
     async def probe(address: str) -> None:
         source = find_source(address)

@@ -33,7 +33,7 @@ class Unproven(Enum):
     FAILS_HERE = auto()
     """This machine gets no connection, which may be its own fault."""
     UNREPLIED = auto()
-    """Clients have sent datagrams, and most have got no reply.  Some applications send none."""
+    """Clients have sent datagrams, and have got no reply.  Some applications send none."""
     CLOSED_IN_RANGE = auto()
     """A port of a range has refused a test.  The application may open it on demand."""
     NOT_SENT = auto()
@@ -57,7 +57,7 @@ class PortRow:
     this_machine: Outcome = ""
     """The connections of the machine on which `crier` runs."""
     clients: Outcome = ""
-    """The recent flows and open connections of real clients, from the nodes' conntrack."""
+    """The recent attempts of real clients, as the serving nodes count them."""
     other_nodes: Outcome = ""
     """The SYNs of other nodes, over the LAN."""
     serving_nodes: Outcome = ""
@@ -72,14 +72,15 @@ class PortRow:
 
     @property
     def has_failed(self) -> bool:
-        # `clients` is never a failure: flows without a reply count as `inconclusive`.
-        return not FAILURES.isdisjoint((self.this_machine, self.other_nodes, self.serving_nodes))
+        return not FAILURES.isdisjoint(
+            (self.this_machine, self.clients, self.other_nodes, self.serving_nodes)
+        )
 
     @property
     def serves_clients(self) -> bool:
         """True if real clients have got replies, and no newer test of a node contradicts that."""
         is_contradicted = self.range_state or "fail" in (self.other_nodes, self.serving_nodes)
-        return self.clients == "ok" and not is_contradicted
+        return self.clients in SUCCESSES and not is_contradicted
 
 
 def combine(outcomes: Iterable[Outcome]) -> Outcome:

@@ -267,7 +267,7 @@ class ServicePath:
                 f"{vip.address}: {describe_node_entry(vip.owner)}; the node's kernel replies to ARP and NDP"
             )
             yield step_finding(StepName.ANSWER, "ok", text)
-            if vip_health.cause and vip.health != "unserved":
+            if vip_health.cause and not _reaches_node(vip):
                 yield _as_answer_step(vip_health.cause)
 
     def _describe_layer2(self) -> Iterator[Finding]:
@@ -323,7 +323,7 @@ class ServicePath:
                 yield step_finding(StepName.ANSWER, "skipped", f"{vip.address}: {vip.note}")
             if "layer2" not in vip.protocols:
                 continue
-            if (cause := vip_health.cause) and vip.health != "unserved":
+            if (cause := vip_health.cause) and not _reaches_node(vip):
                 yield replace(_as_answer_step(cause), about=vip.address, text=vip.note)
                 continue
             where = f" on {', '.join(vip.interfaces)}" if vip.interfaces else ""
@@ -371,6 +371,11 @@ def _is_advice(finding: Finding) -> bool:
     """Return True for a warning or hint, as about a node's clock, that changes nothing for any VIP."""
     concerns_vips = finding.explains or finding.symptom or finding.scope or finding.check in FEATURE_CHECKS
     return finding.state == "warn" and not concerns_vips
+
+
+def _reaches_node(vip: VipLine) -> bool:
+    """Return whether a VIP's packets reach its node, so that a later step reports its fault."""
+    return vip.is_announced or vip.health == "unserved"
 
 
 def _as_answer_step(cause: Finding) -> Finding:

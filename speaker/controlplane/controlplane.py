@@ -148,7 +148,7 @@ class ControlPlane:
             send_test_syns=partial(send_test_syns, dataplane, balance=settings.balance),
             connect_half_open=partial(connect_half_open, api),
             find_persistent_peers=self._find_persistent_peers,
-            count_client_syns=lambda ports: self.features.count_client_syns(ports),  # noqa: PLW0108
+            take_client_attempts=lambda: self.features.take_client_attempts(),  # noqa: PLW0108
             send=link.send,
             record_event=self._record_event,
             count_api_error=self.metrics.api_errors.add,

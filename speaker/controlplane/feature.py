@@ -11,7 +11,7 @@ cluster's objects at one moment.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import trio
@@ -19,6 +19,7 @@ import trio
 from crier.election.cluster_state import ClusterView
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.move_tests import Tally, Verdict
+from crier.inspect.port_clients import Port
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.model.bgppeer import BgpPeerObject
@@ -32,7 +33,7 @@ from crier.ops.metrics import Family
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status.events import Event
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import ControlPlaneMessage, FailingPorts, TcpPort
+from speaker.ipc.messages import ControlPlaneMessage, FailingPorts
 from speaker.settings import Settings
 
 T_co = TypeVar("T_co", covariant=True)
@@ -120,7 +121,7 @@ class Context(NamedTuple):
     dataplane: DataPlaneState
     """The data plane's latest reports: gossip members, interfaces and VIP owners."""
     bgp: BgpRoutes
-    announced_in_layer2: Container[str]
+    announced_in_layer2: Collection[str]
     """The Services for which this node replies to ARP or NDP at present, as `namespace/name`."""
     send_test_syns: Callable[[Iterable[LanConnection], float, int], Awaitable[list[LanConnection]]]
     """Sends SYNs for VIPs to other nodes over the LAN, given a timeout in seconds and the number of SYNs."""
@@ -130,8 +131,8 @@ class Context(NamedTuple):
     """Does the same through this node's own kernel."""
     find_persistent_peers: Callable[[], frozenset[str]]
     """Returns the nodes that would forward a moved VIP's open connections back to this node."""
-    count_client_syns: Callable[[Collection[TcpPort]], Mapping[TcpPort, Tally]]
-    """Asks the features with `Feature.count_client_syns`."""
+    take_client_attempts: Callable[[], Mapping[Port, Tally]]
+    """Asks the features with `Feature.take_client_attempts`."""
     send: Callable[[ControlPlaneMessage], None]
     """Sends a message to the data plane."""
     record_event: Callable[[Event], None]
@@ -196,11 +197,8 @@ class Feature:
         """Return the nodes that would forward the open connections of a VIP back to this node."""
         return frozenset()
 
-    def count_client_syns(self, ports: Collection[TcpPort]) -> Mapping[TcpPort, Tally]:  # noqa: ARG002
-        """Return the SYNs that this node has served since it watches each port, and those not accepted yet.
-
-        Only these ports are watched from now on.  Pass the same object while they do not change.
-        """
+    def take_client_attempts(self) -> Mapping[Port, Tally]:
+        """Return the clients' attempts on this node that have succeeded or failed since the last call."""
         return {}
 
     def list_metrics(self) -> Iterable[Family]:

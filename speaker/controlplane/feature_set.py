@@ -7,7 +7,7 @@ moment, and the speaker *plans* its VIPs and routes from each new one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -17,6 +17,7 @@ import trio
 from crier.election.cluster_state import ClusterView
 from crier.election.reasons import pools_offer_node_addresses
 from crier.inspect.move_tests import Tally, Verdict
+from crier.inspect.port_clients import Port
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.model.pool import Pool, ResolvePools
 from crier.ops.containment import Failures
@@ -26,7 +27,6 @@ from crier.ops.pacing import Wakeup
 from speaker import feature_list
 from speaker.controlplane.feature import Context, Feature, NodeWeights, keep_pools
 from speaker.feature_list import FeatureEntry, Situation
-from speaker.ipc.messages import TcpPort
 
 
 class _Runner(FeatureRunner[Feature]):
@@ -173,11 +173,11 @@ class FeatureSet:
             peers |= runner.call(lambda feature: feature.find_persistent_peers(), peers)
         return peers
 
-    def count_client_syns(self, ports: Collection[TcpPort]) -> Mapping[TcpPort, Tally]:
-        counts: Mapping[TcpPort, Tally] = {}
+    def take_client_attempts(self) -> Mapping[Port, Tally]:
+        attempts: Mapping[Port, Tally] = {}
         for runner in self._runners.values():
-            counts = counts or runner.call(lambda feature: feature.count_client_syns(ports), counts)
-        return counts
+            attempts = attempts or runner.call(lambda feature: feature.take_client_attempts(), attempts)
+        return attempts
 
     def list_metrics(self) -> Iterator[Family]:
         for runner in self._runners.values():

@@ -20,6 +20,7 @@ from crier.ops import process_metrics
 from crier.ops.containment import Failures
 from crier.ops.metrics import Registry
 from speaker.controlplane.bgp import metrics
+from speaker.features.clients.feature import ClientHealth
 from speaker.features.egress.report import list_metrics
 from speaker.features.persistence.report import Report
 from speaker.features.serving.feature import ServingTests
@@ -89,6 +90,7 @@ def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
             *Report(settings(), dataplane, unused).metrics(),
             *list_metrics(unused),
             *ServingTests.list_metrics(unused),
+            *ClientHealth.list_metrics(unused),
         )
         if keeping
         else ()

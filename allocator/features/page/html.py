@@ -179,9 +179,9 @@ def _vips(vips: Sequence[VipLine], colours: Mapping[str, int]) -> str:
         return section("VIPs", count, _vip_table("Virtual addresses and their owners", shown, colours))
     groups: dict[tuple[str, str], list[VipLine]] = {}
     for vip in shown:
-        groups.setdefault((vip.health, vip.pool), []).append(vip)
+        groups.setdefault((vip.shown_health, vip.pool), []).append(vip)
     parts = []
-    for health, pool in sorted(groups, key=lambda group: (group[0] == "ok", group)):
+    for health, pool in sorted(groups, key=lambda group: (groups[group][0].health == "ok", group)):
         members = groups[health, pool]
         where = f"pool {pool}" if pool else "no pool"
         summary = f"{state_badge(health)} <b>{len(members)}</b> of {escape_html(where)}"
@@ -197,11 +197,11 @@ def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]
         note = f" <small>{escape_html(vip.note)}</small>" if vip.note else ""
         bgp = f" <small>from {escape_html(', '.join(vip.bgp_nodes))}</small>" if vip.bgp_nodes else ""
         # The tooltip explains the health.  For a healthy VIP with only BGP, it has the evidence instead.
-        meaning = vip.seen if vip.is_bgp_only and vip.health == "ok" else HEALTH_IN_WORDS[vip.health]
+        meaning = vip.seen if vip.is_bgp_only and vip.health == "ok" else HEALTH_IN_WORDS[vip.shown_health]
         rows.append(
             (
                 f"<code>{escape_html(vip.address)}</code>",
-                f"{state_badge(vip.health, meaning)}{note}",
+                f"{state_badge(vip.shown_health, meaning)}{note}",
                 f"{coloured_node(vip.owner, colours)}{_reason(vip)}{_shares(vip)}",
                 escape_html(", ".join(vip.services)),
                 f"{escape_html(', '.join(vip.protocols) or '–')}{bgp}",

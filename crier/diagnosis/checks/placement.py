@@ -79,7 +79,10 @@ def _find_failed_tests(survey: Survey) -> Iterator[tuple[tuple[str, str], Findin
     slices = group_by_service(cluster.slices)
     # Each Service without a known fault, with the node that has its VIP (the owner).
     working = {
-        (key, vip.owner) for vip in survey.vips if vip.health in ("ok", "unknown") for key in vip.services
+        (key, vip.owner)
+        for vip in survey.vips
+        if vip.is_announced or vip.health == "unknown"
+        for key in vip.services
     }
     for status in statuses:
         key = status.status_service_key

@@ -16,6 +16,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import Final
 
+from crier.inspect.port_clients import Port
 from crier.kube.model.addresses import Address
 from crier.kube.model.egress_ports import BLOCK_COUNT, CATCH_ALL, Claim, list_blocks
 from speaker.features.egress.claims import PublishedClaims
@@ -23,7 +24,6 @@ from speaker.features.egress.sources import Sources
 from speaker.features.persistence.contents import Steering
 from speaker.features.persistence.kernel.keys import PROTOCOLS, to_16_bytes
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
-from speaker.features.persistence.kernel.shares import Port
 
 MAX_ADDRESSES: Final = 4096
 MAX_PODS: Final = 8192

@@ -24,7 +24,6 @@ in step 4.  docs/internals/persistence.md has the details and the limits.
     vips.py        which VIPs and ports the program handles; `scope.py`: on which interfaces
     balancer.py    which node gets which new flows; `plan.py` computes that
     hook_watch.py  keeps the program first on each interface, and tests it there
-    handshakes.py  counts the clients' SYNs that get no SYN-ACK, which starts tests
     spares.py      resends a UDP datagram that a search has lost
     cleaning.py    deletes expired flows, and grows the tables
     report.py      status and metrics

@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from crier.inspect.port_clients import Port
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.persistence import probes, vips
 from speaker.features.persistence.kernel import layout, shares
@@ -58,7 +59,7 @@ class Steering(NamedTuple):
 
     senders: Mapping[bytes, bytes] = {}
     """For each VIP, the node that has each block of source ports."""
-    ports: Mapping[shares.Port, bytes] = {}
+    ports: Mapping[Port, bytes] = {}
     """The ports on which Services of these VIPs listen.  Packets for them come from clients, and are no
     replies.  But a pod may also send from its Service's UDP port, as SIP does, if all such pods are on one
     node.  Then the value is that node's ID, and otherwise `NO_NODE`.
@@ -138,13 +139,13 @@ def _update_vips(entries: Entries, before: VipInputs | None, after: VipInputs) -
 class PortInputs(NamedTuple):
     """All that the map `ports` depends on."""
 
-    service_ports: Mapping[shares.Port, PortFlag]
+    service_ports: Mapping[Port, PortFlag]
     """The UDP ports, and the ports that need a pod on this node while there is none (`PortFlag.GONE`)."""
     balanced: shares.Shares
     """With `--balance`: the nodes that get the new flows of each port."""
-    tables: Mapping[shares.Port, shares.Table]
+    tables: Mapping[Port, shares.Table]
     """For each of these ports, the hash table by which the program chooses among these nodes."""
-    egress_ports: Mapping[shares.Port, bytes]
+    egress_ports: Mapping[Port, bytes]
     """See `Steering.ports`."""
 
 

@@ -7,14 +7,13 @@ control plane calls the methods of `Feature`, which this class passes on.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable
 from itertools import chain
 
 import trio
 from msgspec.structs import replace
 
 from crier.election.cluster_state import ClusterView
-from crier.inspect.move_tests import Tally
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.ops.metrics import Family
 from crier.ops.pacing import sleep_until_tick
@@ -22,11 +21,10 @@ from speaker.controlplane.feature import Context, Feature, NodeWeights
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
 from speaker.features.persistence import local_sharing
-from speaker.features.persistence.handshakes import HandshakeCounters
 from speaker.features.persistence.manager import ProgramManager
 from speaker.features.persistence.report import Report
 from speaker.features.persistence.scope import find_scope
-from speaker.ipc.messages import FailingPorts, TcpPort
+from speaker.ipc.messages import FailingPorts
 
 
 class ConnectionPersistence(Feature):
@@ -44,7 +42,6 @@ class ConnectionPersistence(Feature):
             on_ready=context.replan,  # releases the routes that `may_announce_routes` has held back
         )
         self._report = Report(context.settings, context.dataplane, self.manager)
-        self._handshakes = HandshakeCounters()
 
     async def start(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self.manager.run)
@@ -87,9 +84,6 @@ class ConnectionPersistence(Feature):
 
     async def count_connections(self) -> dict[str, int] | None:
         return await self.manager.count_connections()
-
-    def count_client_syns(self, ports: Collection[TcpPort]) -> Mapping[TcpPort, Tally]:
-        return self._handshakes.read(self.manager.program, ports) if self.manager.program else {}
 
     def handle_failing_ports(self, failing: FailingPorts) -> None:
         self.manager.retest_peer(failing)

@@ -21,6 +21,7 @@ from typing import Final
 import trio
 
 from crier.inspect.bpf_problems import BpfProblem, ProblemCode
+from crier.inspect.port_clients import Port
 from crier.net.ebpf.hooks import has_tcx
 from crier.ops import logs
 from crier.ops.pacing import Wakeup, next_tick
@@ -36,7 +37,6 @@ from speaker.features.persistence.kernel.flows import FlowTables
 from speaker.features.persistence.kernel.keys import address_text
 from speaker.features.persistence.kernel.layout import Mode
 from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings
-from speaker.features.persistence.kernel.shares import Port
 from speaker.features.persistence.kernel.state_file import StateFile
 from speaker.features.persistence.lifecycle import BecomeReady, Lifecycle
 from speaker.features.persistence.scope import TrafficScope
@@ -194,6 +194,13 @@ class ProgramManager:
     def is_program_working(self) -> bool:
         """True if the program has taken over, and a test frame has gone through it."""
         return self._lifecycle.is_forwarding and self.hook_results.has_seen_test_frame
+
+    @property
+    def may_miss_replies(self) -> bool:
+        """True if a network plugin may hide some replies of pods from the program."""
+        if self.program is None or self._hooks is None:
+            return True
+        return not self._hooks.sees_replies or self.program.were_replies_hidden()
 
     def _publish_state(self) -> None:
         """Let the data plane, and through it the other speakers, know what the program does."""

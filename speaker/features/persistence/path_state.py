@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from speaker.features.persistence.kernel.shares import Port
+from crier.inspect.port_clients import Port
 
 RETRY_INTERVAL: Final = 0.2
 """Seconds until a test is repeated if it gets no reply."""

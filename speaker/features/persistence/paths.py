@@ -28,10 +28,10 @@ from collections.abc import Set as AbstractSet
 from itertools import islice
 from typing import Final, NamedTuple
 
+from crier.inspect.port_clients import Port
 from speaker.features.persistence.kernel.keys import Contents, index_key
 from speaker.features.persistence.kernel.layout import Bound, Order, Peer, PeerKey
 from speaker.features.persistence.kernel.node_ids import node_id
-from speaker.features.persistence.kernel.shares import Port
 from speaker.features.persistence.kernel.state_file import KnownPath
 from speaker.features.persistence.path_state import RETRY_INTERVAL, PathState, Schedule
 from speaker.ipc.messages import LanLink, MemberStatus

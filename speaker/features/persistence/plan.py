@@ -25,10 +25,11 @@ from typing import Final, NamedTuple
 
 from crier.election.candidate_list import Candidates
 from crier.election.moves import find_nodes_to_avoid, find_ready_nodes
+from crier.inspect.port_clients import Port
 from crier.kube.model.endpoints import count_endpoints
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.keys import PROTOCOLS
-from speaker.features.persistence.kernel.shares import Port, Share, Shares, Weights, make_weights
+from speaker.features.persistence.kernel.shares import Share, Shares, Weights, make_weights
 from speaker.ipc.messages import GroupedVips
 
 MAX_TEST_PORTS: Final = 8

@@ -18,11 +18,11 @@ from typing import Final, TypeAlias, TypeVar
 from msgspec import Struct, field
 
 from crier.election.candidates import L2Objection
+from crier.inspect.port_clients import Port
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.keys import PROTOCOLS, address_key, to_16_bytes
 from speaker.features.persistence.kernel.layout import PingRange, PortFlag, VipFlag
 from speaker.features.persistence.kernel.node_ids import node_id
-from speaker.features.persistence.kernel.shares import Port
 from speaker.ipc.messages import VipStatus
 from speaker.ipc.sorted_vips import find_changed_addresses, find_entries
 

@@ -124,8 +124,10 @@ class ServingTests(Feature):
     def _watch_clients(self, now: float) -> None:
         """Ask for tests of the ports whose clients fail.  With `--balance`, the VIP's owner tests, too."""
         cases, settings = self._read_cases(), self._context.settings
-        counters = self._context.count_client_syns(cases.all_ports if settings.balance else cases.own_ports)
-        for request in self._clients.list_requests(cases, counters, now):
+        testable = cases.all_ports if settings.balance else cases.own_ports
+        for request in self._clients.list_requests(
+            cases, testable, self._context.take_client_attempts(), now
+        ):
             ports = short_list([f"{port.address} port {port.number}" for port in request.ports])
             log.info("clients_fail", ports=ports, asked=short_list(request.speakers))
             self._context.send(request)

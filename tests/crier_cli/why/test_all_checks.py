@@ -25,7 +25,7 @@ from crier.diagnosis.checks.survey import DeclaredCheck, Survey
 from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import ClientFlows, LanConnection
+from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import (
     AvoidedPods,
@@ -43,8 +43,15 @@ from crier_cli.common.command import build_document
 from crier_cli.common.exit_status import Exit
 from crier_cli.why import command, service_path
 from lab.faults.agreement import find_contradictions
-from tests.crier.diagnosis.builders import WEB, with_dead_node, with_host, with_same_address
+from tests.crier.diagnosis.builders import (
+    WEB,
+    with_dead_node,
+    with_host,
+    with_same_address,
+    with_service_ports,
+)
 from tests.crier_cli.builders import AT, NODES, change_documents, cluster, event
+from tests.crier_cli.why.clients import served, with_clients
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 KEY = "default/web"
@@ -264,8 +271,9 @@ RISKS = {
 @pytest.mark.parametrize(("finding", "with_replies", "with_connection"), RISKS.values(), ids=RISKS)
 def test_a_finding_is_weighed_against_working_clients(finding, with_replies, with_connection, monkeypatch):
     monkeypatch.setattr(service_path, "diagnose", lambda _: [finding])
-    clients = {"iris1": [ClientFlows(WEB, "TCP", 80, replied=1)]}
-    result = command.explain(ON_IRIS1, ON_IRIS1.services[KEY], clients=clients)
+    clients = {"iris1": [served(WEB, "TCP", 80)]}
+    state = with_clients(with_service_ports(ON_IRIS1, ServicePort("TCP", 80)), clients)
+    result = command.explain(state, state.services[KEY])
     assert str(result.conclusion).endswith(with_replies)
     assert result.healthy or result.command == "crier doctor", "a fault always has a next step"
     assert str(run_why(ON_IRIS1, monkeypatch)[0].conclusion).endswith(with_connection)

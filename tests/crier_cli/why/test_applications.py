@@ -11,23 +11,21 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from crier.inspect.lan_document import ClientFlows, LanConnection
+from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import CONNECTION_REFUSED, Connection, KeepingStatus, KernelRoute
 from crier.kube.model.service import ServicePort
 from crier.net import tcp_check
 from crier_cli.common.command import Command
 from crier_cli.why import local_probes, speaker_probes
-from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import WEB, with_host, with_service_ports
 from tests.crier_cli.builders import change_documents, cluster, with_why
+from tests.crier_cli.why.clients import explain, served, stalled
 
 KEY, ON_LAN = "default/web", ClientLocation("10.20.30.9", "eth0")
 RANGE = range(5000, 5005)
-REPLIED, QUIET, STALLED = (
-    ClientFlows(WEB, "TCP", 21, **{name: 1}) for name in ("replied", "quiet", "stalled")
-)
-UDP_REPLIED = ClientFlows(WEB, "UDP", 3478, replied=1)
+REPLIED, STALLED = served(WEB, "TCP", 21), stalled(WEB, 21)
+UDP_REPLIED = served(WEB, "UDP", 3478)
 HANDSHAKE_ONLY = "Not tested without --reach-application: packets after the handshake"
 
 
@@ -84,22 +82,8 @@ async def test_speakers_send_datagrams_only_with_the_flag(monkeypatch, has_flag)
     assert ("datagrams" in path) == has_flag
 
 
-async def test_further_speakers_report_their_clients_and_send_no_syn(monkeypatch):
-    state = serving(21)
-    monkeypatch.setattr(speaker_probes, "SENDERS", 1)
-    monkeypatch.setattr(speaker_probes, "fetch_from_speakers", fetch := AsyncMock(return_value=({}, {})))
-    web = state.services[KEY]
-    await speaker_probes.connect_as_client(None, state, web, speaker_probes.find_vips(state, web))
-    targets = {
-        each.node: call.args[2].partition("to=")[2] for call in fetch.await_args_list for each in call.args[1]
-    }
-    assert targets == {"iris1": "iris1", "iris2": "-", "iris3": "-"}
-
-
-@pytest.mark.parametrize("node", ["iris1", "iris2"])
-@pytest.mark.parametrize("flows", [REPLIED, QUIET])
-def test_any_client_shows_that_packets_pass_after_the_handshake(node, flows):
-    state, clients = serving(21, 443), {node: [flows]}
+def test_any_client_shows_that_packets_pass_after_the_handshake():
+    state, clients = serving(21, 443), {"iris1": [REPLIED]}
     assert HANDSHAKE_ONLY in why(state).conclusion
     assert str(why(state, **clients).conclusion).startswith("It works from this machine, and clients")
     assert "Not tested" not in why(state, **clients).conclusion
@@ -107,18 +91,12 @@ def test_any_client_shows_that_packets_pass_after_the_handshake(node, flows):
     assert why(serving(21), location=None, **clients).verdict == "works"
 
 
-def test_earlier_clients_alone_say_nothing_about_new_ones():
-    state = serving(21)
-    assert explain(state, state.services[KEY], clients={"iris1": [QUIET]}).verdict == "unconfirmed"
-    assert str(why(state, location=None, iris1=[QUIET]).conclusion).endswith("Not tested: a new client.")
-
-
 def test_the_flows_of_clients_show_a_firewall_that_passes_only_handshakes():
     state = with_host(serving(21), "iris1", routes=(KernelRoute("10.20.30.0/24", "eth0"),))
     result = why(state, iris1=[STALLED], iris2=[REPLIED])
     assert (result.verdict, "sees only one direction" in result.conclusion) == ("unconfirmed", True)
     assert "direction" not in why(state, iris1=[STALLED, REPLIED]).conclusion
-    routed = ClientFlows(WEB, "TCP", 21, is_routed=True, replied=1)
+    routed = served(WEB, "TCP", 21, "routed")
     assert "Other clients may fail: clients on the LAN" in why(state, iris1=[STALLED, routed]).conclusion
     assert (
         HANDSHAKE_ONLY
@@ -132,11 +110,9 @@ def test_clients_on_the_lan_do_not_vouch_for_an_asymmetric_path_through_a_router
         with_host(serving(21), "iris1", routes=routes),
         ClientLocation("192.0.2.2", gateway="192.0.2.1"),
     )
-    replied, stalled = (
-        ClientFlows(WEB, "TCP", 21, is_routed=True, **{name: 1}) for name in ("replied", "stalled")
-    )
+    replied, stalls = served(WEB, "TCP", 21, "routed"), stalled(WEB, 21, "routed")
     assert HANDSHAKE_ONLY in why(state, location=far, iris1=[REPLIED]).conclusion
-    assert why(state, location=far, iris1=[REPLIED, stalled]).verdict == "unconfirmed"
+    assert why(state, location=far, iris1=[REPLIED, stalls]).verdict == "unconfirmed"
     assert HANDSHAKE_ONLY in why(state, location=far, iris1=[replied]).conclusion
 
 
@@ -148,7 +124,7 @@ ROUTED = {
 
 
 @pytest.mark.parametrize("route", ROUTED)
-@pytest.mark.parametrize("flows", [REPLIED, QUIET, ClientFlows(WEB, "TCP", 21, is_routed=True, replied=1)])
+@pytest.mark.parametrize("flows", [REPLIED, served(WEB, "TCP", 21, "routed")])
 def test_no_client_vouches_for_a_machine_behind_a_router(route, flows):
     conclusion = str(why(serving(21), location=ROUTED[route], iris1=[flows]).conclusion)
     assert conclusion == f"It works from this machine, as far as a handshake shows. {HANDSHAKE_ONLY}."
@@ -170,15 +146,12 @@ def test_an_address_on_the_lan_does_not_vouch_for_a_routed_one():
         LocalProbe(address, location, connections=(LanConnection("iris1", address, 21, 3, 3),))
         for address, location in locations.items()
     ]
-    flows = {"iris1": [ClientFlows(address, "TCP", 21, replied=1) for address in locations]}
+    flows = {"iris1": [served(address, "TCP", 21) for address in locations]}
     assert "as far as a handshake shows" in explain(state, state.services[KEY], {}, local, flows).conclusion
 
 
-def test_udp_clients_on_a_former_owner_count_unless_new_ones_get_no_reply():
-    state, unreplied = serving(3478, protocol="UDP"), ClientFlows(WEB, "UDP", 3478, unreplied=1)
-    assert why(state, iris2=[UDP_REPLIED]).verdict == "works"
-    assert why(state, iris2=[UDP_REPLIED], iris1=[unreplied]).verdict == "unconfirmed"
-    assert why(change_documents(state, keeping=KeepingStatus()), iris2=[UDP_REPLIED]).verdict == "unconfirmed"
+def test_udp_clients_on_a_former_owner_say_nothing_about_new_ones():
+    assert why(serving(3478, protocol="UDP"), iris2=[UDP_REPLIED]).verdict == "unconfirmed"
 
 
 @pytest.mark.parametrize(
@@ -196,7 +169,7 @@ def test_udp_clients_on_a_former_owner_count_unless_new_ones_get_no_reply():
     ],
 )
 def test_the_refused_ports_of_a_range_are_no_fault(ports, results, verdict, words):
-    result = why(serving(*ports), **results, iris1=[ClientFlows(WEB, "TCP", ports[-1], replied=1)])
+    result = why(serving(*ports), **results, iris1=[served(WEB, "TCP", ports[-1])])
     assert result.verdict == verdict
     assert words in result.conclusion
 

@@ -13,12 +13,11 @@ from crier.diagnosis.checks.vip.serving_nodes import judge_serving_nodes
 from crier.diagnosis.observer import observe_vips
 from crier.diagnosis.overview import overview
 from crier.diagnosis.vip_health import VipHealth
-from crier.inspect.lan_document import ClientFlows, LanConnection
+from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.endpoints import EndpointPort
 from crier.kube.model.service import ServicePort
-from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import (
     WEB,
     network_policy,
@@ -29,6 +28,7 @@ from tests.crier.diagnosis.builders import (
 )
 from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.builders import cluster, with_why
+from tests.crier_cli.why.clients import explain, served
 
 KEY, WEB6 = "default/web", "fd00::80"
 REFUSED, TIMED_OUT = "Connection refused", "no answer"
@@ -129,7 +129,7 @@ def test_a_placeholder_endpoint_is_a_fault_only_if_connections_fail(proxy):
 def test_a_working_connection_outweighs_the_port_names_of_pods():
     state = with_endpoint_port(serving(80, selector={"app": "web"}), "other")
     assert why(state, syns(80, accepted=3)).verdict == "works"
-    earlier_replies = {"iris1": [ClientFlows(WEB, "TCP", 80, replied=2)]}
+    earlier_replies = {"iris1": [served(WEB, "TCP", 80)]}
     assert not explain(state, state.services[KEY], clients=earlier_replies).healthy
 
 

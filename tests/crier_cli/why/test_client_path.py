@@ -64,7 +64,7 @@ def test_each_node_that_serves_must_be_tested() -> None:
     # iris2 serves half of the connections, and `far` announces the VIP by BGP.  SYNs were sent only to iris1.
     vip = replace(vip, shares={"iris1": 0.5, "iris2": 0.5, "iris3": 0.0}, bgp_nodes=("far",))
     tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3), LanConnection("far", VIP, 80)]}
-    tested, untested = ClientPath(STATE, STATE.services["default/web"], vip).judge(tests, None, {}).steps
+    tested, untested = ClientPath(STATE, STATE.services["default/web"], vip).judge(tests, None).steps
     assert (tested.state, untested.state) == ("ok", "skipped")
     assert "no connection went to far, iris2 " in untested.text
 
@@ -95,7 +95,7 @@ def test_a_known_cause_is_named() -> None:
     assert "perhaps related: 20% of" in why(2, 1, state=with_packet_loss(STATE, "iris1")).conclusion
     (vip,) = vip_lines(STATE)
     tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=2)]}
-    (partly,) = ClientPath(STATE, STATE.services["default/web"], vip).judge(tests, None, {}).steps
+    (partly,) = ClientPath(STATE, STATE.services["default/web"], vip).judge(tests, None).steps
     assert [each.name for each in partly.main_suspects] == ["iris1", "iris2"], "the sender may have the fault"
 
 
@@ -138,5 +138,5 @@ def test_source_ranges_may_keep_the_nodes_out() -> None:
 def test_the_owner_is_not_blamed_for_the_answers_of_another_host() -> None:
     (vip,) = vip_lines(STATE)
     path = ClientPath(STATE, STATE.services["default/web"], replace(vip, health="conflict"))  # duplicate IP
-    (refused,) = path.judge({"iris2": [LanConnection("iris1", VIP, 80, sent=3, refused=3)]}, None, {}).steps
+    (refused,) = path.judge({"iris2": [LanConnection("iris1", VIP, 80, sent=3, refused=3)]}, None).steps
     assert refused.state == "skipped"  # the other host with the address may have refused the SYNs

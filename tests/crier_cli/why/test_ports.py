@@ -1,7 +1,7 @@
 """Tests that the verdict of `crier why` covers each port from each place, and explains its exit status.
 
 iris1 has the address `WEB` of the Service; iris1 to iris3 have a pod each.  The places are this machine
-(`here`), the real clients, seen in a node's conntrack (`ClientFlows`), other nodes, and the serving node.
+(`here`), the real clients, as a node counts them, other nodes, and the serving node.
 They are the columns of the table of ports, in this order.  Only the first two can prove that a port works.
 The verdict is `works` (all ports are proven), `unconfirmed` (no fault, but no proof), `partial` (a fault, but
 some connections work) or `broken`.  `FAR` is behind a router: its failure is a fault only if it reaches
@@ -22,17 +22,18 @@ import pytest
 
 from crier.diagnosis.scales import Outcome
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import MAX_PORTS, ClientFlows, LanConnection
+from crier.inspect.lan_document import MAX_PORTS, LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
+from crier.inspect.port_clients import PortClients
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.endpoints import Endpoint, EndpointPort
 from crier.kube.model.service import ServicePort
 from crier_cli.common.exit_status import Exit
-from crier_cli.why.command import explain
 from crier_cli.why.explanation import Explanation, render_all
 from crier_cli.why.port_table import PortRow, combine, has_differences, proves_all_ports
 from tests.crier.diagnosis.builders import WEB, with_host, with_same_address, with_service_ports
 from tests.crier_cli.builders import NODES, cluster, with_why
+from tests.crier_cli.why.clients import explain, served, unreplied
 from tests.crier_cli.why.rendering import printed_lines
 
 UNTESTED = (
@@ -54,7 +55,7 @@ def serving(tcp: Iterable[int] = (), udp: Iterable[int] = (), **fields: object) 
 def why(
     state: ClusterState,
     here: Mapping[int, int],
-    *flows: ClientFlows,
+    *flows: PortClients,
     location: ClientLocation = ON_LAN,
     nodes: int = 3,
 ) -> Explanation:
@@ -65,8 +66,8 @@ def why(
     return explain(state, state.services[KEY], tests, [own], {"iris1": flows})
 
 
-def replies(protocol: str, port: int) -> ClientFlows:
-    return ClientFlows(WEB, protocol, port, replied=2)
+def replies(protocol: str, port: int) -> PortClients:
+    return served(WEB, protocol, port)
 
 
 def table_of(result: Explanation) -> list[str]:
@@ -82,7 +83,7 @@ def test_a_service_is_proven_only_with_proof_in_each_row() -> None:
     for here, clients, others, own in product(get_args(Outcome), repeat=4):
         is_proven = proves_all_ports([good, PortRow(WEB, "TCP", 81, here, clients, others, own)])
         has_proof = here == "ok" or (not here and clients == "ok")
-        assert is_proven == (has_proof and not {"fail", "partial"} & {others, own})
+        assert is_proven == (has_proof and not {"fail", "partial"} & {clients, others, own})
 
 
 def test_an_inconclusive_test_counts_only_if_no_node_has_a_better_one() -> None:
@@ -108,7 +109,7 @@ def test_one_udp_port_does_not_vouch_for_another() -> None:
         "UDP 3478 not tested - - -",
         "UDP 10001 not tested ok - -",
     ]
-    result = why(state, {80: 3}, replies("UDP", 10001), ClientFlows(WEB, "UDP", 3478, unreplied=2))
+    result = why(state, {80: 3}, replies("UDP", 10001), unreplied(WEB, "UDP", 3478))
     assert str(result.conclusion).endswith(f"clients of {WEB} have got no reply on UDP port 3478. {UNTESTED}")
     result = why(state, {80: 3}, replies("UDP", 10001), replies("UDP", 3478))
     assert (result.verdict, table_of(result)) == ("works", [])
@@ -126,7 +127,7 @@ def test_the_ports_beyond_the_limit_are_named() -> None:
 
 
 def test_the_first_line_names_each_kind_of_port_without_proof() -> None:
-    result = why(serving([80], [53, 54]), {80: 0}, ClientFlows(WEB, "UDP", 54, unreplied=1), location=FAR)
+    result = why(serving([80], [53, 54]), {80: 0}, unreplied(WEB, "UDP", 54), location=FAR)
     assert re.findall(r"port (\d+)", str(result.conclusion)) == [
         "80",
         "54",

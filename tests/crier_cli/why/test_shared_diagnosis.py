@@ -15,7 +15,7 @@ from crier.diagnosis.message import Message
 from crier.diagnosis.obstacles import Fix
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import Controller
-from crier.inspect.lan_document import ClientFlows, LanConnection
+from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import NO_ROUTE, Connection, FailedTest, HinderedServices
 from crier.kube.model.annotations import ALLOCATED_FROM
@@ -29,7 +29,6 @@ from crier_cli.drill.plan import make_plan
 from crier_cli.verify.command import Verifier
 from crier_cli.verify.findings import CheckedVip, check_announcement
 from crier_cli.verify.objects import Target
-from crier_cli.why.command import explain
 from lab.faults.agreement import find_contradictions
 from tests.crier.diagnosis.builders import MAC, WEB, with_dead_node, with_host, with_service_ports
 from tests.crier_cli.builders import (
@@ -42,6 +41,7 @@ from tests.crier_cli.builders import (
     pod,
     with_why,
 )
+from tests.crier_cli.why.clients import explain, served
 
 KEY = "default/web"
 HEALTHY = with_service_ports(cluster(placed={"web": "iris1"}), ServicePort("TCP", 80))
@@ -133,7 +133,7 @@ def test_a_node_without_a_route_to_the_pods_does_not_count_as_serving():
 
 def test_earlier_replies_do_not_show_that_an_address_without_arp_replies_works():
     state = change_vips(HEALTHY, lambda *_: {"answered_by": (), "anomaly": "unanswered"})
-    assert why(state, clients={"iris1": [ClientFlows(WEB, "TCP", 80, replied=5)]}).verdict == "broken"
+    assert why(state, clients={"iris1": [served(WEB, "TCP", 80)]}).verdict == "broken"
 
 
 def test_a_healthy_service_with_tcp_and_udp_begins_with_what_works():

@@ -16,7 +16,7 @@ from ipaddress import ip_address, ip_network
 import pytest
 from msgspec.structs import replace as change
 
-from crier.inspect.lan_document import ClientFlows, LanConnection
+from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import (
     BgpPlacement,
@@ -30,7 +30,6 @@ from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.dynamic_pools import DynamicState, Grant, WantedLease
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.service import ServicePort
-from crier_cli.why.command import explain
 from crier_cli.why.explanation import render, render_all
 from crier_cli.why.speaker_probes import add_result
 from tests.crier.diagnosis.builders import ESTABLISHED, WEB, with_host, with_service_ports, with_sessions
@@ -45,6 +44,7 @@ from tests.crier_cli.builders import (
     event,
     with_why,
 )
+from tests.crier_cli.why.clients import explain, served
 from tests.crier_cli.why.rendering import printed_lines
 from tests.speaker.controlplane.bgp.builders import ad, peer
 from tests.speaker.controlplane.builders import ad_object, endpoint, on_node, pool_object, slice_of
@@ -192,8 +192,8 @@ def flows(*each):
     return {"clients": {"iris1": each}}
 
 
-# `flows` are real clients in iris1's conntrack, and `tests` the SYNs that a speaker sends to another node.
-REPLIED, UNREPLIED = ClientFlows(WEB, "TCP", 80, replied=1), ClientFlows(WEB, "TCP", 80, unreplied=1)
+# `flows` are real clients as iris1 counts them, and `tests` the SYNs that a speaker sends to another node.
+REPLIED = served(WEB, "TCP", 80)
 LOST_SYNS = {"tests": {"iris2": [LanConnection("iris1", WEB, 80, sent=3)]}}
 TO_OTHER_ADDRESS = LanConnection("iris1", "10.20.30.2", 80, sent=3)
 POD, DEAD_POD = Connection("10.1.0.1", 80, node="iris1"), Connection("10.1.0.2", 80, node="iris2", error="no")
@@ -228,7 +228,7 @@ WIDE = {
     "this machine connects": (HEALTHY, from_here(), "* port 80 answers this machine *"),
     "it outweighs the node": (with_tests(FAILED), from_here("iris1"), "It works from*port 80 itself, but *"),
     "but not if two nodes reply": (with_tests(FAILED), from_here("iris1", "iris2"), "*fail port *"),
-    "a later flow without a reply": (HEALTHY, flows(REPLIED, UNREPLIED), "It works: clients got replies*"),
+    "real clients": (with_web(HEALTHY, ports=PORTS[:1]), flows(REPLIED), "It works: clients got replies*"),
     "replies on one port": (TWO_PORTS, flows(REPLIED), "*Not confirmed: no client has tested port 443 of*"),
     "the pods reply, the address not": (with_tests(FAILED, POD), {}, "It does not work*"),
     "some pods reply, the LAN not": (with_tests(FAILED, POD, DEAD_POD), LOST_SYNS, "It does not work*"),

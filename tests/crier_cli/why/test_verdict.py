@@ -1,7 +1,7 @@
 """Tests that `crier why` says "It works" only with proof, and which finding its first line names.
 
 iris1, one of three nodes with a pod each, has the Service's address `WEB`, 10.20.30.1.  Proof is a connection
-from this machine (`from_here`), or replies to most real clients in the owner's conntrack (`ClientFlows`).
+from this machine (`from_here`), or real clients that the owner has served.
 Other nodes' SYNs always succeed here, but prove nothing.  The `conclusion` is the first line.  The verdict is
 `works`, `unconfirmed` (no fault, but no proof), `partial` (a fault, but some connections work) or `broken`.
 `with_host` changes what a speaker reports about its node, `with_why` its own test connections, and `local`
@@ -21,12 +21,12 @@ from msgspec.structs import replace as change
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.scales import decide_verdict
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import ClientFlows, LanConnection
+from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
+from crier.inspect.port_clients import PortClients
 from crier.inspect.speaker_documents import Connection, GatewayStatus, KernelRoute, WhyDocument
 from crier.kube.model.service import ServicePort
 from crier_cli.why.client_location import Machine, find_location
-from crier_cli.why.command import explain
 from crier_cli.why.explanation import Explanation
 from tests.crier.diagnosis.builders import (
     ESTABLISHED,
@@ -39,11 +39,12 @@ from tests.crier.diagnosis.builders import (
 )
 from tests.crier_cli.admission_states import restricted_cluster
 from tests.crier_cli.builders import NODES, change_documents, cluster, with_why
+from tests.crier_cli.why.clients import explain, served, unreplied
 
 KEY, SECOND = "default/web", "10.20.30.2"
 ON_LAN = ClientLocation("10.20.30.9", "eth0")
 NODES_CONNECT = {"iris2": [LanConnection("iris1", WEB, 80, sent=3, accepted=3)]}
-UDP_REPLIES, TCP_REPLIES = (ClientFlows(WEB, protocol, 80, replied=3) for protocol in ("UDP", "TCP"))
+UDP_REPLIES, TCP_REPLIES = (served(WEB, protocol, 80) for protocol in ("UDP", "TCP"))
 # The VIP is on eth0, but replies to clients behind a router leave by eth1, where a firewall may drop them.
 ASYMMETRIC = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth1", "10.9.9.1")
 
@@ -58,7 +59,7 @@ def from_here(accepted: int, location: ClientLocation = ON_LAN) -> LocalProbe:
     return LocalProbe(WEB, location, connections=(LanConnection("", WEB, 80, sent=3, accepted=accepted),))
 
 
-def why(state: ClusterState, *own: LocalProbe, **clients: ClientFlows) -> Explanation:
+def why(state: ClusterState, *own: LocalProbe, **clients: PortClients) -> Explanation:
     """Explain `web` with these tests of this machine, and the clients' flows on each named node."""
     flows = {node: [each] for node, each in clients.items()}
     has_tcp = {port.protocol for port in state.services[KEY].ports} != {"UDP"}
@@ -83,14 +84,14 @@ def test_only_proof_without_a_fault_works() -> None:
         ("TCP", (from_here(0, ClientLocation(doubt="it is far")),), {"iris1": TCP_REPLIES}, "partial"),
         ("UDP", (), {}, "unconfirmed"),
         ("UDP", (), {"iris1": UDP_REPLIES}, "works"),
-        ("UDP", (), {"iris1": ClientFlows(WEB, "UDP", 80, replied=1, unreplied=9)}, "unconfirmed"),
+        ("UDP", (), {"iris1": unreplied(WEB, "UDP", 80)}, "unconfirmed"),
         ("TCP UDP", (from_here(3),), {}, "unconfirmed"),
         ("TCP UDP", (), {"iris1": UDP_REPLIES}, "unconfirmed"),
         ("TCP UDP", (from_here(3),), {"iris1": UDP_REPLIES}, "works"),
     ],
 )
 def test_each_protocol_needs_proof(
-    protocols: str, own: tuple[LocalProbe, ...], clients: dict[str, ClientFlows], verdict: str
+    protocols: str, own: tuple[LocalProbe, ...], clients: dict[str, PortClients], verdict: str
 ) -> None:
     result = why(serving(*protocols.split()), *own, **clients)
     claims_all = str(result.conclusion).startswith("It works") and "Not confirmed" not in result.conclusion
@@ -111,8 +112,8 @@ def test_only_its_own_client_can_test_udp() -> None:
 
 def test_only_a_udp_reply_to_a_routed_client_on_an_asymmetric_return_path_is_no_proof() -> None:
     udp, tcp = (with_host(serving(protocol), "iris1", routes=ASYMMETRIC) for protocol in ("UDP", "TCP"))
-    routed, gateway = change(UDP_REPLIES, is_routed=True), GatewayStatus("default", WEB, "eth0", "active")
-    # Conntrack sees a UDP reply leave, but not arrive.  A TCP handshake proves the arrival.
+    routed, gateway = change(UDP_REPLIES, served=("routed",)), GatewayStatus("default", WEB, "eth0", "active")
+    # The node sees a UDP reply leave, but not arrive.  A TCP handshake proves the arrival.
     assert why(udp, iris1=routed).verdict == "unconfirmed"
     assert "clients behind a router" in why(udp, iris1=UDP_REPLIES).untested
     assert why(udp, iris1=UDP_REPLIES).verdict == why(serving("UDP"), iris1=routed).verdict == "works"

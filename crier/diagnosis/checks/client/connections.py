@@ -27,8 +27,9 @@ from crier.diagnosis.observer import find_internal_ips
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import ClientFlows, LanConnection
+from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
+from crier.inspect.port_clients import ON_LAN, ROUTED, PortClients
 from crier.ops.remedies import node_remedy, target_port_remedy, tcpdump_remedy
 from crier.ops.text import short_list
 from crier.policy.network_policy import is_within
@@ -85,7 +86,8 @@ class FailureExplainer:
         barrier = "a firewall or policy that admits clients, but no nodes"
         if local and port in local.closed_ports:
             barrier = "a firewall or policy"  # this machine is blocked, too
-        return refusal or replace(fault, causes=("the node does not forward them", barrier, ANTI_SPOOFING))
+        forwarding = "the node does not forward them (the chain FORWARD)"
+        return refusal or replace(fault, causes=(forwarding, barrier, ANTI_SPOOFING))
 
     def explain_from_this_machine(
         self, result: LanConnection, local: LocalProbe, *, serves_clients: bool, serves_nodes: bool
@@ -192,11 +194,11 @@ def find_nodes_bypassing_router(
     ]
 
 
-def check_stalled_clients(vip: VipLine, flows: Sequence[ClientFlows]) -> Iterator[Finding]:
+def check_stalled_clients(vip: VipLine, ports: Sequence[PortClients]) -> Iterator[Finding]:
     """Warn if the clients on the LAN, or those behind a router, begin handshakes and complete none."""
-    for is_routed, clients in ((False, "clients on the LAN"), (True, "clients behind a router")):
-        group = [each for each in flows if each.protocol == "TCP" and each.is_routed == is_routed]
-        if any(each.stalled for each in group) and not any(each.replied for each in group):
+    for origin, clients in ((ON_LAN, "clients on the LAN"), (ROUTED, "clients behind a router")):
+        is_served = any(origin in each.served for each in ports if each.protocol == "TCP")
+        if any(origin in each.stalled for each in ports) and not is_served:
             nodes = short_list(sorted(vip.serving_nodes))
             yield Finding(
                 "warning",

@@ -2,7 +2,7 @@
 
 `judge_health` alone decides that, for `crier` and the status page.  Only recent observations count, not what
 should happen.  This module judges whether packets reach a node; `serving_nodes.py` judges whether that node
-forwards them.
+forwards them, and `clients.py` whether real clients get replies.
 
 Say 192.0.2.10 is on node-1, its *owner*.  The speaker there replies to ARP or NDP, so node-1 is also the
 *responder*.  (While that speaker restarts, another node responds in its place, with node-1's MAC address.)
@@ -26,6 +26,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
+from crier.diagnosis.checks.vip.clients import judge_clients
 from crier.diagnosis.checks.vip.conflicts import explain_other_host, find_conflict
 from crier.diagnosis.checks.vip.serving_nodes import judge_serving_nodes
 from crier.diagnosis.checks.vip.stale_cache import STALE_CACHE, find_stale_cache
@@ -48,7 +49,10 @@ def judge_health(observed: Observations) -> VipHealth:
     """Return the health of a VIP, with its evidence or its cause."""
     # A VIP that is a node's own address has no speaker reports.  `node_entries.py` has judged its path.
     vip_health = observed.node_entry_health or _judge_path(observed)
-    return judge_serving_nodes(observed, vip_health) if vip_health.health == "ok" else vip_health
+    for judge in (judge_serving_nodes, judge_clients):
+        if vip_health.health == "ok":
+            vip_health = judge(observed, vip_health)
+    return vip_health
 
 
 def _judge_path(observed: Observations) -> VipHealth:

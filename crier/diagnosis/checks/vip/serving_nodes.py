@@ -38,10 +38,7 @@ NO_LISTENER: Final = "no pod listens at the targetPort"
 
 def judge_serving_nodes(observed: Observations, vip_health: VipHealth) -> VipHealth:
     """Return the health for the first faulty node that gets the VIP's packets, or else `vip_health`."""
-    # A speaker may respond to ARP or NDP in place of a node whose speaker is down (`stand_in_for`); that node
-    # gets the packets.  So do the nodes that announce the VIP by BGP, or offer it as their own address.
-    owners = {observed.reports[node].stand_in_for or node for node in observed.responders}
-    for node in sorted({*owners, *observed.announced_by, observed.node_offering_own_address} - {""}):
+    for node in sorted(observed.receiving_nodes):
         if fault := _find_node_fault(observed, node):
             return fault
     return vip_health

@@ -96,6 +96,14 @@ spec:
             severity: critical
           annotations:
             summary: 'ARP or ND queries for the VIP {{ $labels.ip }} show an error: {{ $labels.what }}'
+        - alert: CrierClientsFail
+          # The speaker has waited for a minute already.  Scanners, denied hosts and one-way UDP do not count.
+          expr: max by (ip) (crier_speaker_client_outage) == 1
+          labels:
+            severity: critical
+          annotations:
+            summary: 'A port of the VIP {{ $labels.ip }} has failed all its clients on a node for a minute'
+            description: 'crier why {{ $labels.ip }} names the port, the node and the likely cause.'
         - alert: CrierNodeFailsTests
           expr: sum by (failing_node) (crier_speaker_failing_vips) > 0
           for: 1m

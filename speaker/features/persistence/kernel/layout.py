@@ -156,6 +156,23 @@ class PingRange(NamedTuple):
         return cls(*PING_RANGE.unpack(data))
 
 
+SUBNET: Final = struct.Struct("<I 16s")
+
+
+class Subnet(NamedTuple):
+    """`struct subnet` of the BPF program."""
+
+    bits: int = 0
+    address: bytes = bytes(16)
+
+    def pack(self) -> bytes:
+        return SUBNET.pack(*self)
+
+    @classmethod
+    def unpack(cls, data: bytes) -> Subnet:
+        return cls(*SUBNET.unpack(data))
+
+
 PORT_KEY: Final = struct.Struct("<16s 2s B 1x")
 
 
@@ -375,6 +392,8 @@ class FlowFlag(enum.IntFlag):
     AFTER_SYN = 128
     PROVISIONAL = 256
     COUNTED = 512
+    SAMPLED = 1024
+    DIALOGUE = 2048
 
 
 FLOW: Final = struct.Struct("<8s I I I H H")
@@ -450,21 +469,29 @@ class Counters(NamedTuple):
         return cls(*COUNTERS.unpack(data))
 
 
-HANDSHAKES: Final = struct.Struct("<Q Q")
+ATTEMPTS: Final = struct.Struct("<I I I I I I I I I 32s")
 
 
-class Handshakes(NamedTuple):
-    """`struct handshakes` of the BPF program."""
+class Attempts(NamedTuple):
+    """`struct attempts` of the BPF program."""
 
-    syns: int = 0
-    accepted: int = 0
+    attempts: int = 0
+    replies: int = 0
+    known_attempts: int = 0
+    known_replies: int = 0
+    refusals: int = 0
+    served_on_lan: int = 0
+    served_routed: int = 0
+    stalls_on_lan: int = 0
+    stalls_routed: int = 0
+    known_clients: bytes = bytes(32)
 
     def pack(self) -> bytes:
-        return HANDSHAKES.pack(*self)
+        return ATTEMPTS.pack(*self)
 
     @classmethod
-    def unpack(cls, data: bytes) -> Handshakes:
-        return cls(*HANDSHAKES.unpack(data))
+    def unpack(cls, data: bytes) -> Attempts:
+        return cls(*ATTEMPTS.unpack(data))
 
 
 TRAFFIC: Final = struct.Struct("<Q Q")

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import functools
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from crier.net.ebpf.calls import Map, Program
@@ -39,13 +39,12 @@ test the other nodes by itself.
 """
 WRITE_ORDER: Final = (
     *("members", "listening", "peers", "orders", "traffic", "links"),
-    *("shares", "sharing", "ports", "ping_ranges", "senders", "untranslated", "vips", "handshakes"),
+    *("shares", "sharing", "ports", "ping_ranges", "senders", "untranslated", "vips"),
+    *("subnets", "attempts"),
 )
 """The maps that the speaker fills.  An entry refers only to maps that come earlier."""
 _WITH_HINTS: Final = frozenset({"vips", "ports", "senders", "untranslated"})
 """The maps from which the map `hints` is built, a prefilter that saves the program most look-ups."""
-MAX_SINGLE_LOOKUPS: Final = 16
-"""A batch visits all buckets of a hash table, even of an empty one.  So many lookups cost less."""
 _ONLY_KEY: Final = index_key(0)
 """The key in a map with one entry."""
 
@@ -220,17 +219,6 @@ class PersistenceProgram:
         }
         return others | {self.read_settings().node: Traffic(counters.own_connections, counters.own_packets)}
 
-    def read_handshakes(self, keys: Collection[bytes]) -> Iterator[tuple[bytes, int, int]]:
-        """Yield each watched port that has had clients, with the numbers of SYNs and of those accepted."""
-        table = self.maps["handshakes"]
-        one_by_one = ((key, table.get(key) or b"") for key in keys)
-        batches = one_by_one if len(keys) <= MAX_SINGLE_LOOKUPS else table.read_batches()
-        size = layout.PORT_KEY.size
-        for found, values in batches:
-            for at, (syns, accepted) in enumerate(layout.HANDSHAKES.iter_unpack(values)):
-                if syns:
-                    yield found[at * size : (at + 1) * size], syns, accepted
-
     def take_untranslated(self) -> dict[bytes, FlowKey]:
         """Return and clear the record of pods whose packets have left without egress SNAT.
 
@@ -247,6 +235,10 @@ class PersistenceProgram:
         # `unclaimed` caches the last packet of flows without an entry, such as the replies to egress SNAT.
         value = self.maps["unclaimed"].get(flow.pack())
         return None if value is None else Arrival.unpack(value)
+
+    def were_replies_hidden(self) -> bool:
+        """Return whether a client has got a SYN-ACK in the last hour that the program has not seen."""
+        return Limits.unpack(self._read_only_entry("limits")).hides_until > time.monotonic_ns()
 
     def was_flow_table_full(self) -> bool:
         """Return whether a connection has found no room in the last seconds."""

@@ -19,6 +19,7 @@ from collections.abc import Mapping, Sequence, Sized
 from itertools import islice
 from typing import Final, NamedTuple, TypeAlias
 
+from crier.inspect.port_clients import Port
 from speaker.features.persistence.kernel.keys import Contents, Entries
 from speaker.features.persistence.kernel.layout import Block, BlockKey, Bound, SharingKey
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
@@ -39,14 +40,6 @@ class Weights(tuple[tuple[str, int], ...]):  # noqa: SLOT001 - it keeps `table`
     def table(self) -> bytes:
         """The ID of their table of shares: a hash of 8 bytes, computed like the ID of a node."""
         return node_id(repr(self))
-
-
-class Port(NamedTuple):
-    """One port of a VIP."""
-
-    address: str
-    protocol: str
-    port: int
 
 
 class Share(NamedTuple):

@@ -18,6 +18,7 @@ import pytest
 
 from crier.election.candidates import ServiceOptions
 from crier.election.unready_senders import UnreadySenders
+from crier.inspect.port_clients import Port
 from crier.kube.model.local_pod import LocalPod
 from speaker.controlplane.l2.plan import plan
 from speaker.features.egress import report
@@ -25,7 +26,6 @@ from speaker.features.egress.problems import PROBLEM_GRACE_PERIOD, LastingProble
 from speaker.features.egress.rules import ClusterBoundary
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
-from speaker.features.persistence.kernel.shares import Port
 from tests.speaker.controlplane import builders
 from tests.speaker.features.egress.builders import (
     VIP,

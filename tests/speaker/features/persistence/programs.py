@@ -6,6 +6,7 @@ import os
 import random
 from pathlib import Path
 
+from crier.inspect.port_clients import Port
 from speaker.features.persistence import contents
 from speaker.features.persistence.kernel import loader, shares
 from speaker.features.persistence.kernel.flows import FlowTables
@@ -13,7 +14,7 @@ from speaker.features.persistence.kernel.layout import Flow, FlowKey, Mode, Port
 from speaker.features.persistence.kernel.memory import Sizes
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings
-from speaker.features.persistence.kernel.shares import Port, Share, make_weights
+from speaker.features.persistence.kernel.shares import Share, make_weights
 from speaker.features.persistence.paths import Paths
 from speaker.features.persistence.vips import ServiceFacts
 from speaker.ipc.messages import MemberStatus

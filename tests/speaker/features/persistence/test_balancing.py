@@ -23,12 +23,12 @@ from contextlib import closing
 import pytest
 from scapy.layers.inet import IP, UDP, fragment
 
+from crier.inspect.port_clients import Port
 from lab.host import netns
 from speaker.features.persistence.kernel import shares
 from speaker.features.persistence.kernel.layout import Signal
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.program import limit_rate
-from speaker.features.persistence.kernel.shares import Port
 from speaker.features.persistence.paths import Probe
 from speaker.features.persistence.probes import ProbeSocket
 from speaker.ipc.messages import InterfaceAddress

@@ -22,10 +22,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from crier.inspect.port_clients import Port
 from speaker.features.persistence.kernel.keys import index_key
 from speaker.features.persistence.kernel.layout import Order, Peer, PeerKey
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
-from speaker.features.persistence.kernel.shares import Port
 from speaker.features.persistence.path_state import MIN_SHUTDOWN_MISSES, RETRY_INTERVAL
 from speaker.features.persistence.paths import (
     MAX_ASKED,

@@ -17,6 +17,7 @@ from types import SimpleNamespace
 import pytest
 
 from crier.election.candidates import ServiceOptions
+from crier.inspect.port_clients import Port
 from crier.kube.model.service import ServicePort
 from speaker.controlplane.l2.plan import L2Planner, plan
 from speaker.features.persistence import vips
@@ -24,7 +25,7 @@ from speaker.features.persistence.contents import WantedContents
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.layout import PingRange, PortFlag, Vip, VipFlag
 from speaker.features.persistence.kernel.node_ids import node_id
-from speaker.features.persistence.kernel.shares import Port, Share
+from speaker.features.persistence.kernel.shares import Share
 from speaker.features.persistence.new_endpoints import READY_TIMEOUT, NewEndpoints
 from speaker.features.persistence.plan import ServiceOnNode, SharePlanner
 from speaker.ipc.messages import InterfaceSubnet, NodeAddresses

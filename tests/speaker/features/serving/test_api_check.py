@@ -41,7 +41,7 @@ async def test_only_an_owner_that_reaches_no_api_server_obeys(autojump_clock, re
     api = Mock(get=lambda *_: next(left)())
     context = Mock(dataplane=world.planes["n0"].dataplane, api=api, send=sent.append)
     context.settings = Mock(node_name="n0", hiccup_time=2.0)
-    context.count_client_syns = lambda _: {}
+    context.take_client_attempts = dict
     with trio.move_on_after(4):
         async with trio.open_nursery() as nursery:
             await feature.ServingTests(context).start(nursery)

@@ -9,6 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from crier.inspect.move_tests import Tally
+from crier.inspect.port_clients import Port
 from crier.inspect.speaker_documents import FailedTest, SpeakerDocument
 from speaker.features.serving import feature
 from speaker.ipc.messages import AskForTests, FailingPorts
@@ -27,7 +28,7 @@ async def test_a_service_with_two_addresses_gets_one_event(autojump_clock, monke
     monkeypatch.setattr(feature.SynRounds, "send", AsyncMock(return_value={}))
     recorded = []
     tests = feature.ServingTests(
-        Mock(dataplane=plane.dataplane, record_event=recorded.append, count_client_syns=lambda _: {})
+        Mock(dataplane=plane.dataplane, record_event=recorded.append, take_client_attempts=dict)
     )
     tests.handle_plan(plane.plan, Mock(nodes=plane.nodes))
     with trio.move_on_after(feature.ROUND_INTERVAL / 2):
@@ -41,19 +42,16 @@ class Running(OneSpeaker):
 
     def __init__(self, monkeypatch, me="b", *, serving_tests=True, balance=False, is_current=True, **fields):
         super().__init__(me, **{"pods": "dd"} | fields)
-        self.sent, self.events, self.tested, self._client_syns = [], [], [], 0
+        self.sent, self.events, self.tested = [], [], []
         self.context = Mock(dataplane=self.dataplane, send=self.sent.append, record_event=self.events.append)
         self.context.settings = Mock(
             node_name=me, hiccup_time=2.0, serving_tests=serving_tests, balance=balance
         )
-        self.context.cluster.is_current, self.context.count_client_syns = is_current, self._count_client_syns
+        self.context.cluster.is_current = is_current
+        self.context.take_client_attempts = lambda: {Port(HTTP.address, "TCP", HTTP.number): Tally(5, 5)}
         monkeypatch.setattr(feature.SynRounds, "send", self._send_syns)
         self.feature = feature.ServingTests(self.context)
         self.feature.handle_plan(self.plan, self.view)
-
-    def _count_client_syns(self, ports):
-        self._client_syns += 5
-        return dict.fromkeys(ports, Tally(self._client_syns, self._client_syns))
 
     async def _send_syns(self, tests):
         syns = {key: count for test in tests for key, count in test.syns.items() if key[0] != "b"}

@@ -19,6 +19,7 @@ from itertools import groupby
 
 from crier.election.candidates import ServiceOptions
 from crier.inspect.move_tests import Tally
+from crier.inspect.port_clients import Port
 from crier.net.packets import ip_to_bytes
 from speaker.controlplane.l2.plan import L2Plan, L2Planner
 from speaker.dataplane.desired_state import DecodedState
@@ -38,7 +39,7 @@ class ControlPlane:
         self.dataplane = DataPlaneState(Hello(PROTOCOL, name, 0, True, 1))
         self.planner, self.plan, self.nodes = L2Planner(name, ServiceOptions()), L2Plan(), {}
         self.tester, self.orders = tester.Tester(name, HICCUP_TIME), Orders(self.dataplane)
-        self.clients, self.counters = FailingClients(), {}
+        self.clients = FailingClients()
         self.api_checks = 0
 
 
@@ -139,8 +140,11 @@ class World(SpeakerSimulation):
         if not speaker.host.running or self.now < speaker.host.frozen_until:
             return
         cases = self.read_cases(name)
-        plane.counters = {port: self._serve_clients(name, port) for port in cases.own_ports}
-        for request in plane.clients.list_requests(cases, plane.counters, self.now):
+        attempts = {
+            Port(port.address, "TCP", port.number): self._serve_clients(name, port)
+            for port in cases.own_ports
+        }
+        for request in plane.clients.list_requests(cases, cases.own_ports, attempts, self.now):
             self._act(speaker, speaker.core.peer_protocol.ask_for_tests(request))
         if plane.orders.needs_api_check(self.now):
             plane.orders.note_api_check(self.now, reaches_api=name not in self.without_api)
@@ -179,11 +183,10 @@ class World(SpeakerSimulation):
         return next(s for s in services if port.address in s.ingress_ips and port.number in s.tcp_ports)
 
     def _serve_clients(self, node, port):
-        """Return the port's counters after another second."""
+        """Return the attempts on the port in one second."""
         name = self._find_service(port).name
         denied = Tally(self.outsiders[name], self.outsiders[name])
-        counts = self.planes[node].counters.get(port, Tally())
-        return counts.plus(denied).plus(self._send_syns(node, port, self.clients[name]))
+        return denied.plus(self._send_syns(node, port, self.clients[name]))
 
     def _send_test_syns(self, tester, node, port, count):
         name = self._find_service(port).name

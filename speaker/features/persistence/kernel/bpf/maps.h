@@ -61,7 +61,8 @@ TABLE(struct address, struct senders, 4096) senders SEC(".maps");
 /* The speaker adds the pods that send from a VIP, and the program the flow of a packet that has kept its source. */
 TABLE(struct address, struct flow_key, 8192) untranslated SEC(".maps");
 TABLE(__be32, __u8, 16384) tests SEC(".maps"); /* the speaker adds a number, and the program an `enum answer` */
-TABLE(struct port_key, struct handshakes, 16384) handshakes SEC(".maps"); /* it adds a port, and the program counts */
+TABLE(struct port_key, struct attempts, 16384) attempts SEC(".maps"); /* it adds a port, and the program counts */
+MAP(BPF_MAP_TYPE_LPM_TRIE, BPF_F_NO_PREALLOC, struct subnet, __u8, 1024) subnets SEC(".maps"); /* this node's own */
 
 /* Written by the speaker's data plane (../../dataplane.py). */
 CACHE(node_t, __u64, 1024) lost SEC(".maps"); /* until when a node that has just failed counts as silent */

@@ -8,8 +8,8 @@
  */
 #pragma once
 
+#include "attempts.h"
 #include "flows.h"
-#include "handshakes.h"
 #include "spares.h"
 
 #define BOTH_FINS (FLOW_CLIENT_FIN | FLOW_SERVER_FIN)
@@ -109,16 +109,20 @@ static __always_inline bool sees_all_answers(const struct frame *frame)
  */
 static __always_inline bool has_stalled_udp(const struct frame *frame, struct flow *flow)
 {
-    if (flow->repeats == 0)
+    if (flow->repeats == 0) {
+        if (!is_same_period(frame->second, flow->next_byte))
+            set_flags(flow, FLOW_SAMPLED);
         flow->next_byte = frame->second;
-    else if (flow->expires == find_expiry(frame, flow)) /* a burst counts once */
+    } else if (flow->expires == find_expiry(frame, flow)) { /* a burst counts once */
         return false;
+    }
     if (flow->repeats < MIN_REPEATS) {
         flow->repeats++;
         return false;
     }
     if (frame->second - flow->next_byte < frame->settings->connection_wait)
         return false;
+    count_stalled_flow(frame, flow, find_expiry(frame, flow) - flow->expires);
     set_flags(flow, FLOW_STALLED);
     if (!is_question(frame->packet.ip.ttl) || !sees_all_answers(frame))
         return false;
@@ -189,7 +193,7 @@ static __always_inline enum claim claim_recent(struct frame *frame)
         return CLAIM_NO;
     if (has_missed_first_bytes(flow, packet)) /* the client repeats them, or the entry expires */
         return CLAIM_UNSURE;
-    count_accepted(frame, flow);
+    count_client_handshake(frame, flow);
     if (packet->tcp_flags & FIN)
         set_flags(flow, FLOW_CLIENT_FIN);
     flow->expires = after(frame, is_closed(flow) ? CLOSED_TIME : OPENING_TIME);
@@ -227,10 +231,12 @@ static __always_inline void begin_flow(struct frame *frame)
 {
     const struct packet *packet = &frame->packet;
     if (packet->kind == KIND_DATAGRAM && is_quiet_port(frame)) {
-        struct flow flow = {.expires = after(frame, DATAGRAM_TIME), .since = frame->second};
+        struct flow flow = {.expires = after(frame, DATAGRAM_TIME), .since = frame->second, .flags = FLOW_COUNTED};
         if (has_timed_out(frame) || has_silent_peer(frame->link->interface))
-            flow.flags = FLOW_PROVISIONAL;
-        add_flow(frame, &flow, &frame->counters->streams_full);
+            flow.flags |= FLOW_PROVISIONAL;
+        /* Without an entry, the reply would go unnoticed.  So a very busy port counts only a sample of its flows. */
+        if (add_flow(frame, &flow, &frame->counters->streams_full))
+            count_packet(frame, SEEN_ATTEMPT);
     }
     if ((packet->kind != KIND_FIRST && packet->kind != KIND_SEGMENT) || packet->tcp_flags & RST)
         return;
@@ -253,8 +259,15 @@ static __always_inline void note_answer(struct frame *frame, struct flow *flow)
     if (!frame->limits->sees_answers)
         frame->limits->sees_answers = true;
     __u16 flags = FLOW_ANSWERED;
-    if (packet->key.protocol == IPPROTO_UDP && flow->flags & FLOW_STALLED)
-        flags |= FLOW_RARELY_ANSWERED;
+    if (is_udp(frame)) {
+        count_server_datagram(frame, flow);
+        if (flow->flags & FLOW_STALLED) {
+            flags |= FLOW_RARELY_ANSWERED;
+            clear_flags(flow, FLOW_DIALOGUE);
+        } else if (frame->second - flow->since >= STREAM_AFTER) {
+            flags |= FLOW_DIALOGUE;
+        }
+    }
     if (packet->tcp_flags & FIN)
         flags |= FLOW_SERVER_FIN;
     if (packet->tcp_flags & ACK) {
@@ -282,10 +295,9 @@ static __always_inline bool follow_server(struct frame *frame)
 static __always_inline void learn_from_server(struct frame *frame)
 {
     const struct packet *packet = &frame->packet;
-    if ((packet->tcp_flags & (SYN | ACK)) == (SYN | ACK))
-        count_accepted(frame, bpf_map_lookup_elem(&recent, &packet->key));
     /* Both end a connection that had these ports. */
     if (packet->tcp_flags & (RST | SYN)) {
+        count_server_handshake(frame);
         forget_flow(&packet->key);
         bpf_map_delete_elem(&recent, &packet->key);
     }

@@ -266,9 +266,13 @@ SEC("tc") int crier_egress(struct __sk_buff *skb)
     }
     /* With the TTL of a signal, this node only passes the packet on. */
     const struct packet *packet = &frame.packet;
-    if (!may_be_from_vip || !belongs_to_flow(packet) || packet->kind == KIND_ERROR || packet->ip.ttl <= SIGNAL_TESTED)
+    if (!may_be_from_vip || !belongs_to_flow(packet) || packet->ip.ttl <= SIGNAL_TESTED)
         return GO_ON;
     turn_key(&frame.packet);
+    if (packet->kind == KIND_ERROR) {
+        count_server_error(&frame);
+        return GO_ON;
+    }
     if (of_source & HINT_SENDS && find_sending_node(packet))
         return GO_ON;
     if (!follow_server(&frame) && bpf_map_lookup_elem(&vips, &source) && is_from_this_node(&frame))

@@ -113,6 +113,11 @@ struct ping_range {
     struct address client;
 };
 
+struct subnet {
+    __u32 bits; /* the prefix length of `address` */
+    struct address address;
+};
+
 struct port_key {
     struct address vip;
     __be16 port;
@@ -215,7 +220,9 @@ enum flow_flag {
     FLOW_RARELY_ANSWERED = 64, /* UDP: a reply has come after the flow had stalled */
     FLOW_AFTER_SYN = 128,      /* only in `recent`: this node has seen only the SYN, and perhaps the SYN-ACK */
     FLOW_PROVISIONAL = 256,    /* UDP: a node that was silent may have had the flow first; see provisional.h */
-    FLOW_COUNTED = 512,        /* only in `recent`: `handshakes` has its SYN, but not yet as accepted */
+    FLOW_COUNTED = 512,        /* `attempts` has its first packet, but no reply yet */
+    FLOW_SAMPLED = 1024,       /* UDP: its next reply counts in `attempts` */
+    FLOW_DIALOGUE = 2048,      /* UDP: its last reply came before it stalled, and not just at its start */
 };
 
 /* A flow that this node serves.  If `node` is not 0, the same bytes are a `struct lead` (leads.h). */
@@ -259,10 +266,18 @@ struct counters {
     __u64 rescued;        /* datagrams that a search has lost, and that a spare has replaced */
 };
 
-/* The clients' SYNs to one port that this node has served. */
-struct handshakes {
-    __u64 syns;
-    __u64 accepted;
+/* The clients of one port on this node.  attempts.h explains the terms.  The counters wrap around. */
+struct attempts {
+    __u32 attempts;
+    __u32 replies;
+    __u32 known_attempts; /* this and the next: only those of `known_clients` */
+    __u32 known_replies;
+    __u32 refusals;
+    __u32 served_on_lan;  /* for clients in `subnets` */
+    __u32 served_routed;  /* for all others */
+    __u32 stalls_on_lan;
+    __u32 stalls_routed;
+    __u32 known_clients[8]; /* a Bloom filter of the addresses that have got a reply */
 };
 
 /* With --balance: what this node has given to another one.  Each CPU has its own. */

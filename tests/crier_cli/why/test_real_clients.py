@@ -1,0 +1,100 @@
+"""Tests what `crier status` and `crier why` make of the speakers' reports about real clients.
+
+iris1 has the address `WEB`, with port 53 for TCP and UDP.
+"""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from crier.diagnosis.overview import overview
+from crier.inspect.lan_document import LanConnection
+from crier.inspect.port_clients import PortClients
+from crier.kube.model.service import ServicePort
+from crier_cli.why.command import explain
+from tests.crier.diagnosis.builders import WEB, with_host, with_service_ports
+from tests.crier_cli.builders import change_vips, cluster
+from tests.crier_cli.why.clients import served, unreplied, with_clients
+
+TCP_SERVED, UDP_SERVED = served(WEB, "TCP", 53), served(WEB, "UDP", 53)
+DEAD = PortClients(WEB, "UDP", 53, "failing", 40, 40, has_known_clients=True)
+HALF = replace(DEAD, state="partial", failures=20)
+DENIED = replace(DEAD, protocol="TCP", has_known_clients=False)
+
+
+def serving(**by_node):
+    state = with_service_ports(
+        cluster(placed={"web": "iris1"}), *(ServicePort(each, 53) for each in ("TCP", "UDP"))
+    )
+    return with_clients(state, by_node)
+
+
+def why(state, tests=None):
+    return explain(state, state.services["default/web"], tests)
+
+
+def list_problems(state):
+    return [each for each in overview(state).problems if each.severity != "info"]
+
+
+@pytest.mark.parametrize(
+    ("by_node", "health", "shown", "verdict"),
+    [
+        ({}, "ok", "announced", "unconfirmed"),
+        ({"iris1": [TCP_SERVED, UDP_SERVED]}, "ok", "ok", "works"),
+        ({"iris1": [unreplied(WEB, "UDP", 53)]}, "ok", "announced", "unconfirmed"),
+        ({"iris1": [TCP_SERVED, replace(DEAD, state="unreplied")]}, "ok", "announced", "unconfirmed"),
+        ({"iris2": [TCP_SERVED, DEAD]}, "ok", "announced", "unconfirmed"),  # a former owner
+        ({"iris1": [DEAD]}, "failing", "failing", "broken"),
+        ({"iris1": [DENIED]}, "failing", "failing", "unconfirmed"),
+        ({"iris1": [TCP_SERVED, DEAD]}, "partial", "partial", "partial"),
+        ({"iris1": [HALF]}, "partial", "partial", "partial"),
+    ],
+)
+def test_green_needs_served_clients(by_node, health, shown, verdict):
+    state = serving(**by_node)
+    (vip,) = overview(state).vips
+    assert (vip.health, vip.shown_health, why(state).verdict) == (health, shown, verdict)
+    assert [each.severity for each in list_problems(state)] == ["warning"] * (health != "ok")
+
+
+@pytest.mark.parametrize(
+    ("clients", "words", "cause"),
+    [
+        (DEAD, "UDP port 53 on iris1 replies to no client", "(the chain FORWARD)"),
+        (replace(DEAD, is_refused=True), "UDP port 53 on iris1 refuses its clients", "targetPort"),
+        (HALF, "50% of the clients' attempts fail at UDP port 53 on iris1", "some pods"),
+    ],
+)
+def test_status_names_the_node_and_why_the_cause(clients, words, cause):
+    (problem,) = list_problems(state := serving(iris1=[clients]))
+    assert (problem.text.summary, problem.command) == (words, "crier why default/web")
+    conclusion = why(state).conclusion
+    assert words in conclusion.summary
+    assert cause in conclusion.causes[0]
+
+
+def test_a_known_cause_replaces_the_guesses():
+    state = with_host(serving(iris1=[DEAD]), "iris1", sysctls={"all": {"forwarding": 0}})
+    assert [each.check for each in list_problems(state)] == ["forwarding"]
+    assert why(state).grade == "seen"
+
+
+def test_why_names_a_closed_udp_port_that_has_never_replied():
+    state = serving(iris1=[replace(unreplied(WEB, "UDP", 53), is_refused=True)])
+    assert (why(state).verdict, list_problems(state)) == ("broken", [])
+
+
+@pytest.mark.parametrize(("age", "verdict"), [(0, "partial"), (20, "unconfirmed")])
+def test_a_newer_test_outweighs_only_old_failures(age, verdict):
+    state = serving(iris1=[replace(DEAD, protocol="TCP", age=age)])
+    assert why(state, {"iris2": [LanConnection("iris1", WEB, 53, 3, 3)]}).verdict == verdict
+
+
+def test_a_node_with_a_share_of_the_connections_counts():
+    state = change_vips(
+        serving(iris1=[UDP_SERVED], iris2=[DEAD]), lambda *_: {"shares": {"iris1": 0.5, "iris2": 0.5}}
+    )
+    (vip,) = overview(state).vips
+    assert (vip.health, "on iris2" in vip.note, why(state).verdict) == ("partial", True, "partial")
