@@ -120,7 +120,7 @@ def return_path(survey: Survey) -> Iterator[Finding]:
 
 @check("default-gateway")
 def default_gateway(survey: Survey) -> Iterator[Finding]:
-    """Report owners without a default gateway.  If no candidate has one, the LAN may just have no router."""
+    """Report owners without a default gateway."""
     hosts, reports = survey.cluster.host_reports, survey.cluster.speaker_reports
     for family in ("IPv4", "IPv6"):
         works = {node: host.has_gateway.get(family) for node, host in hosts.items()}
@@ -142,13 +142,20 @@ def default_gateway(survey: Survey) -> Iterator[Finding]:
                 explains = Symptom.NO_ROUTE_BACK | Symptom.CLIENTS_FAIL
             else:  # all such nodes share one finding, which explains no failure of a client on the LAN
                 vips, explains = of_family, Symptom.NO_ROUTE_BACK
-                severity = "warning" if any(ip_address(vip.address).is_global for vip in vips) else "hint"
+                severity = _rate_missing_route(vips, hosts.values())
                 text += ", so only clients on the nodes' networks get replies"
             scope = frozenset(vip.address for vip in vips)
             faults.append(
                 (node, Finding(severity, text, remedy, grade="seen", explains=explains, scope=scope))
             )
         yield from merge_findings("Node", faults)
+
+
+def _rate_missing_route(vips: Iterable[VipLine], hosts: Iterable[HostDocument]) -> Severity:
+    """Return how bad it is that no candidate has a default route.  A LAN without any router is no fault."""
+    if any(ip_address(vip.address).is_global for vip in vips):
+        return "warning"
+    return "hint" if any(any(host.has_gateway.values()) for host in hosts) else "ok"
 
 
 def _advise_default_route(host: HostDocument, vip: VipLine) -> Remedy:

@@ -72,11 +72,14 @@ def test_an_owner_needs_the_default_gateway_that_others_have(works, family, pool
     assert all(str(each).startswith("iris1: has no working IPv4 default route") for each in problems(state))
 
 
-@pytest.mark.parametrize(("vip", "severity"), [("fd00::1", "hint"), ("2a00::1", "warning")])
-def test_a_default_route_that_all_nodes_lack_is_named(vip, severity):
+@pytest.mark.parametrize(
+    ("vip", "has_router", "severity"),
+    [("fd00::1", False, "ok"), ("fd00::1", True, "hint"), ("2a00::1", False, "warning")],
+)
+def test_a_default_route_that_all_nodes_lack_is_named(vip, has_router, severity):
     state = cluster({"web": (vip,)}, pool=f"{vip}/120".replace("::1/", "::/"), placed={"web": "iris1"})
     routes = (KernelRoute(vip.replace("::1", "::/64"), "eth0.7"),)
     for node in NODES:
-        state = with_host(state, node, has_gateway={"IPv6": False}, routes=routes)
+        state = with_host(state, node, has_gateway={"IPv4": has_router, "IPv6": False}, routes=routes)
     (finding,) = (each for each in diagnose(state) if each.check == "default-gateway")
     assert (finding.severity, finding.remedy.command) == (severity, "sysctl net.ipv6.conf.eth0/7.accept_ra=2")
