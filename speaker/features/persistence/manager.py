@@ -1,13 +1,22 @@
-"""Runs the BPF program of connection persistence, from replacing its predecessor to its removal.
+"""Replaces the previous speaker's BPF program by this speaker's, without a moment in which none works.
 
 The program forwards packets of open connections to the node that has them.  It stays attached when a speaker
-ends, so a new speaker finds the *predecessor*, the program of the previous speaker, still at work.  The new
-program starts in standby, adopts the open flows from conntrack, tests the paths to its peers, and only then
-*takes over*. The speaker renews the program's *lease*, an expiry time, every second, so that the program
-stops by itself some minutes after the last speaker.
+ends, so a new speaker finds the old program, the *predecessor*, still at work.  `ProgramManager.run` then
+takes these steps, each in a method of its own:
 
-A *path* is a peer's MAC address that has returned a test frame.  A *hook* is an interface with the program.
-The data plane runs ARP, NDP and gossip, and is the parent of this process, the control plane.
+1. `_fill_maps`: write the VIPs into the new program's maps.  `MapWriter` keeps them up to date from then on.
+2. `_attach`: put the program in front of the predecessor on each LAN interface, and let a test frame go
+   through it.  `HookWatch` keeps it there.  It is in *standby*: it notes flows, and forwards nothing.
+3. `_take_over`: copy the older flows from conntrack, and test which peers return a frame.  Then let the
+   program forward, and detach the predecessor.  Only now may the node take VIPs.
+4. `_remove_program`: only if persistence is turned off, and no flow has needed the program for five minutes.
+
+Meanwhile, `_renew` extends the program's *lease* every second.  That is an expiry time, with which the
+program stops by itself some minutes after the last speaker.
+
+This module does the I/O, and `Lifecycle` decides when a step is due.  It runs in the control plane.  The data
+plane, its parent process, has loaded the program, and reports the interfaces and the gossip members.  If only
+the control plane restarts, the program is the same and never stops forwarding, so the steps pass at once.
 """
 
 from __future__ import annotations
@@ -93,10 +102,13 @@ class ProgramManager:
         self.balancer = self._writer.balancer
         """Spreads new flows over the nodes that take them (`takes_new`); None without `--balance`."""
         self._changed = Wakeup()
-        """Wakes the steps of `_run_lifecycle` that wait for something."""
+        """Wakes the step that waits in `_wait_until`."""
         self.program: PersistenceProgram | None = None
+        """None if it could not be loaded, or has been removed."""
         self.tables: FlowTables | None = None
+        """The program's tables of flows; None before step 1."""
         self._hooks: HookWatch | None = None
+        """None before step 2."""
         self.error: BpfProblem | None = None
         """The reason why there is no program, or why its maps cannot be written."""
         self._has_interface = False
@@ -162,10 +174,12 @@ class ProgramManager:
             self._publish_state()
 
     def _note_links(self, hooks: dict[int, LanLink]) -> None:
+        """Attach the program to the interfaces that the writer has just entered into its maps."""
         if self._hooks is not None:
             self._hooks.set_hooks(hooks)
 
     def _note_writes(self, problem: OSError | None) -> None:
+        """Apply the result of a round of writes, and tell the data plane which peers return no test frame."""
         if problem is None:
             self.error = None
         else:
@@ -227,59 +241,69 @@ class ProgramManager:
 
     async def run(self) -> None:
         """Run until cancelled, or until persistence is turned off.  The program outlives this process."""
+        await trio.to_thread.run_sync(leftovers.remove_tables)
         await self._wait_until(lambda: self._has_interface)
         if (program := self.program) is None:
-            # An earlier release implemented persistence with nftables.  Nothing would update its tables.
-            await trio.to_thread.run_sync(leftovers.remove_tables)
             return
         sizes = memory.choose_sizes(memory.read_limit())
         tables = FlowTables(program.maps, self._installation.pin_dir, sizes.overflow, sizes.streams)
+        attachments = self._prepare_attachments(program, may_use_tcx=await trio.to_thread.run_sync(has_tcx))
         with closing(tables) as self.tables:
             async with trio.open_nursery() as nursery:
-                await self._run_lifecycle(program, self.tables, nursery)
+                nursery.start_soon(self._renew_regularly)
+                await self._fill_maps(program, nursery)
+                await self._attach(program, attachments, nursery)
+                await self._take_over(program, tables, attachments, nursery)
+                nursery.start_soon(cleaning.sweep_regularly, program, tables)
+                await self._wait_until(lambda: self._lifecycle.must_be_removed(trio.current_time()))
                 nursery.cancel_scope.cancel()
+        await self._remove_program(program)
+
+    async def _fill_maps(self, program: PersistenceProgram, nursery: trio.Nursery) -> None:
+        """Start the tasks that write the maps, and wait until the program knows the VIPs."""
+        writer = self._writer
+        nursery.start_soon(
+            partial(writer.run, program, links_written=self._note_links, done=self._note_writes)
+        )
+        if self.balancer is not None:
+            nursery.start_soon(self.balancer.run)
+        await self._wait_until(
+            lambda: self._lifecycle.may_attach(has_vips=writer.has_written(program, "vips"))
+        )
+
+    async def _attach(
+        self, program: PersistenceProgram, attachments: Attachments, nursery: trio.Nursery
+    ) -> None:
+        """Attach the program.  Wait until a test frame has gone through it, and gossip knows the peers."""
+        writer = self._writer
+        restored = partial(self._record, events.rules_restored(self._dataplane.hello.node))
+        self._hooks = hooks = HookWatch(program, attachments, changed=self._renew, restored=restored)
+        writer.wake()  # its next round calls `_note_links`
+        nursery.start_soon(hooks.run)
+        # `SpareHolder` resends a UDP datagram if it gets lost while the nodes forward it to each other.
+        nursery.start_soon(SpareHolder(lambda: list_hooks(writer.links)).run)
+        await self._wait_until(lambda: hooks.results.has_seen_test_frame and writer.knows_members)
+
+    async def _take_over(
+        self, program: PersistenceProgram, tables: FlowTables, attachments: Attachments, nursery: trio.Nursery
+    ) -> None:
+        """Let the program learn the flows and the peers, and then forward instead of its predecessor."""
+        nursery.start_soon(self._writer.path_tests.run, program)
+        self._lifecycle.note_path_tests_began(trio.current_time())
+        # The predecessor's tables still count against the memory limit, so adopt only the flows that fit.
+        has_all = await self._adopt_flows(tables, memory.count_flows_beside_predecessor(memory.read_limit()))
+        await self._wait_until(partial(self._may_take_over, program))
+        await self._replace_predecessor(attachments)
+        if not has_all:  # the predecessor's tables are freed, so the other flows fit now
+            await self._adopt_flows(tables, max_flows=None)
+
+    async def _remove_program(self, program: PersistenceProgram) -> None:
         self.program = self.tables = self._hooks = None
         self._lifecycle.note_program_removed()
         self._publish_state()
         program.end_lease()
         await trio.to_thread.run_sync(leftovers.remove_all, self._installation)
         log.info("bpf_program_removed")
-
-    async def _run_lifecycle(
-        self, program: PersistenceProgram, tables: FlowTables, nursery: trio.Nursery
-    ) -> None:
-        """Take each step from the first write to the program's end, and start the tasks on the way."""
-        lifecycle, writer = self._lifecycle, self._writer
-        attachments = self._prepare_attachments(program, may_use_tcx=await trio.to_thread.run_sync(has_tcx))
-        nursery.start_soon(
-            partial(writer.run, program, links_written=self._note_links, done=self._note_writes)
-        )
-        nursery.start_soon(self._renew_regularly)
-        if self.balancer is not None:
-            nursery.start_soon(self.balancer.run)
-        # Attach when the map of VIPs is filled, or at once if only this process has restarted.
-        await self._wait_until(lambda: lifecycle.may_attach(has_vips=writer.has_written(program, "vips")))
-
-        restored = partial(self._record, events.rules_restored(self._dataplane.hello.node))
-        self._hooks = hooks = HookWatch(program, attachments, changed=self._renew, restored=restored)
-        writer.wake()
-        nursery.start_soon(hooks.run)
-        # `SpareHolder` resends a UDP datagram if it gets lost while the nodes forward it to each other.
-        nursery.start_soon(SpareHolder(lambda: list_hooks(writer.links)).run)
-        await self._wait_until(lambda: hooks.results.has_seen_test_frame and writer.knows_members)
-
-        nursery.start_soon(writer.path_tests.run, program)
-        lifecycle.note_path_tests_began(trio.current_time())
-        # The predecessor's tables still count against the memory limit, so adopt only the flows that fit.
-        has_all = await self._adopt_flows(tables, memory.count_flows_beside_predecessor(memory.read_limit()))
-        await self._wait_until(partial(self._may_take_over, program))
-        await self._take_over(attachments)
-        if not has_all:  # the predecessor's tables are freed, so the other flows fit now
-            await self._adopt_flows(tables, max_flows=None)
-
-        nursery.start_soon(cleaning.sweep_regularly, program, tables)
-        # That happens only if persistence is turned off, and no flow has needed the program for 5 minutes.
-        await self._wait_until(lambda: lifecycle.must_be_removed(trio.current_time()))
 
     async def _wait_until(self, condition: Callable[[], bool]) -> None:
         while not condition():
@@ -312,14 +336,13 @@ class ProgramManager:
             has_nodes=self._writer.has_written(program, "orders"),  # the peers to search for a flow, in order
         )
 
-    async def _take_over(self, attachments: Attachments) -> None:
-        """Let the new program forward packets.  Remove its predecessor, or an earlier release's nftables."""
+    async def _replace_predecessor(self, attachments: Attachments) -> None:
+        """Let the new program forward packets, and then detach the predecessor from all interfaces."""
         self._lifecycle.begin_takeover()
         self._renew()
         hooks = frozenset(list_hooks(self._writer.links))
         former = self._state_file.state.interfaces - hooks
         remove = partial(leftovers.remove_programs, self._installation)
-        await trio.to_thread.run_sync(leftovers.remove_tables)
         await trio.to_thread.run_sync(partial(remove, hooks, keep=attachments.ids))
         await trio.to_thread.run_sync(partial(remove, former, keep=frozenset()))
         links = self._writer.links

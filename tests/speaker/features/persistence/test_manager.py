@@ -340,11 +340,9 @@ async def test_a_new_control_plane_goes_on_with_the_program_also_without_the_api
 
 
 @on_node_a
-async def test_the_nftables_of_earlier_releases_go_after_the_takeover_and_no_others(node, cluster):
+async def test_the_nftables_of_earlier_releases_go_and_no_others(node, cluster):
     netns.nft(node.station.namespace, f"{OLD_TABLES}; add table inet firewall")
     async with node.speaker() as speaker:
-        await trio.sleep(2.0)
-        assert node.station.run("nft", "list", "tables").count("crier") == 3
         await speaker.take_over()
         assert node.station.run("nft", "list", "tables") == "table inet firewall\n"
 
