@@ -97,7 +97,8 @@ def _read_packets(lines: Iterable[str]) -> Iterator[bytes | str]:
         elif row:
             yield f"bytes are missing before offset {row[1]}"
         elif not has_dumps and (packet := _parse_digits(line)):
-            yield from [*[NOT_HEX] * titles, packet]
+            yield from [NOT_HEX] * titles
+            yield packet
             titles = summaries = 0
         else:
             titles += 1
