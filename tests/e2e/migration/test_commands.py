@@ -43,10 +43,13 @@ async def test_the_command_works_with_the_pods_of_the_other_version(older: str, 
             with attempt:
                 status = await crier("status")
                 assert [(vip["owner"], vip["health"]) for vip in status["vips"]] == [(owner, "ok")]
-                assert status["problems"] == []
+                assert not [each for each in status["problems"] if each["severity"] != "info"]
         why = await crier("why", "web")
-        assert (why["owner"], why["verdict"], why["gaps"]) == (owner, "works", [])
-        assert all(port["serving_nodes"] for port in why["ports"] if port["protocol"] == "TCP")
+        assert (why["owner"], why["gaps"]) == (owner, [])
+        # The versions report real clients in different documents, so only the speakers' tests count.
+        assert why["verdict"] in ("works", "unconfirmed"), why["conclusion"]
+        tcp = [port for port in why["ports"] if port["protocol"] == "TCP"]
+        assert [(port["other_nodes"], port["serving_nodes"]) for port in tcp] == [("ok", "ok")]
         await crier("drain", owner)
         assert owner not in (await stage.owners()).values()
         await crier("undrain", owner)
