@@ -331,7 +331,6 @@ FAULTS: Final = (
         remedy=r"compare its targetPort with the port of its pods.*: kubectl",
         inject=(send_to_port("web", 8081),),
         repair=(restore("endpoints/web-ipv4"),),
-        is_outside_crier=True,
     ),
     Fault(
         name="wrong-udp-port",
@@ -342,7 +341,6 @@ FAULTS: Final = (
         inject=(send_to_port("voice", 8081),),
         repair=(restore("endpoints/voice-ipv4"),),
         service="voice",
-        is_outside_crier=True,
     ),
     Fault(
         name="network-policy",

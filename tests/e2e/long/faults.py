@@ -134,6 +134,8 @@ class Examiner:
         """
         named, seconds = None, 0.0
         while True:
+            if fault.causes_outage:
+                self._serves(fault)  # the client keeps trying, which the speakers count
             report = await self._ask(fault.service, *MUST_NAME_CAUSE, why_flags=fault.why_flags)
             elapsed = time.monotonic() - began
             if named is None and (named := report.find(fault)):
