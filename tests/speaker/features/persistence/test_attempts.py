@@ -120,11 +120,12 @@ def test_a_reset_is_no_reply(lan, vip):
     assert read() == {"attempts": 1, "refusals": 1}
 
 
-def test_a_half_open_scan_gets_a_reply_but_is_not_served(lan, vip):
+@pytest.mark.parametrize(("last_flags", "offset"), [("R", 0), ("S", 5000)])
+def test_a_half_open_test_gets_a_reply_but_is_not_served(lan, vip, last_flags, offset):
     read = watch(lan, vip)
     connection = send_syn(lan, vip)
     connection.reply("SA")
-    connection.send("R")
+    connection.send(last_flags, offset=offset)
     assert read() == {"attempts": 1, "replies": 1}
 
 

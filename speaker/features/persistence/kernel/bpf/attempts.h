@@ -87,13 +87,14 @@ static __always_inline __u16 count_syn(const struct frame *frame)
     /* The speakers' test SYNs have no TCP options.  If they counted, one failed test would cause the next. */
     if (!frame->packet.has_options && find_member(frame->ethernet.h_source))
         return 0;
+    const struct flow *earlier = find_in(&recent, &frame->packet.key, frame);
+    if (!awaits_client(earlier))
+        return count_packet(frame, SEEN_ATTEMPT) ? FLOW_COUNTED : 0;
     /* A client that repeats its SYN has not got the SYN-ACK: a switch or firewall may drop the node's replies.  So
-     * the next SYN-ACK is no reply. */
-    if (awaits_client(find_in(&recent, &frame->packet.key, frame))) {
+     * the next SYN-ACK is no reply.  A SYN with another sequence number only ends a half-open test of `crier why`. */
+    if (frame->packet.sequence + 1 == earlier->next_byte)
         count_packet(frame, SEEN_ATTEMPT | SEEN_STALL);
-        return 0;
-    }
-    return count_packet(frame, SEEN_ATTEMPT) ? FLOW_COUNTED : 0;
+    return 0;
 }
 
 /* Counts the server's SYN-ACK or reset.  The packet ends its entry in `recent`, so a SYN gets only one reply. */
