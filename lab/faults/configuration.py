@@ -176,11 +176,14 @@ FAULTS: Final = (
     Fault(
         name="address-taken",
         description="a Service asks for the address of another one",
-        cause=r"address also in use by default/web",
+        cause=r"is in use by default/web",
         remedy=r"request another address.*: kubectl",
-        inject=(create_service(annotations={IPS: "172.30.0.201"}),),
+        inject=(
+            annotate("service/web", {IPS: "172.30.0.201"}),
+            create_service(annotations={IPS: "172.30.0.201"}),
+        ),
         repair=(run_suggested_command("s/172.30.0.201/172.30.0.223/"),),
-        cleanup=(delete_service(),),
+        cleanup=(delete_service(), annotate("service/web", {IPS: None})),
         service=NEW_SERVICE,
     ),
     Fault(
