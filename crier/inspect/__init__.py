@@ -2,5 +2,5 @@
 
 `reader.py` reads objects from the Kubernetes API, and JSON documents from Crier's pods: the controller, and a
 speaker on each node.  `speaker_documents.py` defines these documents, and `cluster.py` the result, which
-`crier.diagnosis` judges.  `move_tests.py` chooses and judges the test before a VIP moves.
+`crier.diagnosis` judges.
 """

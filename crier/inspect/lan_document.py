@@ -38,9 +38,7 @@ class LanConnection(msgspec.Struct, frozen=True):
     address: str
     port: int
     sent: int = 0
-    """Number of SYNs; 0 if the sender cannot reach the node's MAC address, for example because of a
-    router.
-    """
+    """Number of SYNs; 0 if the port was not tested."""
     accepted: int = 0
     """Number of SYN-ACKs."""
     refused: int = 0
@@ -52,4 +50,4 @@ class LanDocument(msgspec.Struct, frozen=True):
 
     node: str
     over_lan: tuple[LanConnection, ...] = ()
-    """Empty if the Service has no TCP port."""
+    """Only for TCP ports, and for the nodes that the speaker reaches on a LAN."""

@@ -2,7 +2,7 @@
 
 A node's kernel forwards connections to a VIP itself (kube-proxy), so they never reach the LAN.  `LanClient`
 sends raw frames instead: an ARP request or neighbor solicitation, and a TCP SYN to the MAC address that
-replied.  The serving tests, the tests before a move, `crier verify` and `crier why` use these classes.
+replied.  That is for `crier verify`.  All other tests know the MAC address, and use `count_replies`.
 """
 
 from __future__ import annotations
@@ -11,9 +11,11 @@ import random
 import re
 import socket
 import struct
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager, suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from itertools import chain, cycle, zip_longest
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -22,7 +24,7 @@ from msgspec import Struct
 
 from crier.net import bpf, packet_sockets
 from crier.net.ethernet import ETH_P_IP, ETH_P_IPV6, HEADER, MAX_FRAME
-from crier.net.packets import RST, SYN, Segment
+from crier.net.packets import RST, SYN, Segment, ip_to_bytes
 from crier.net.responders import decode_owner, open_query, own_address, read_mac
 
 TIMEOUT: Final = 0.2
@@ -43,6 +45,8 @@ _SYSCTLS: Final = Path("/proc/sys/net/ipv4")
 """Its settings for local ports apply to IPv6, too."""
 _BURST, _BURST_INTERVAL = 16, 0.01
 """After so many SYNs, their replies are read for so many seconds.  The socket buffers only about 250."""
+_MAX_SOURCE_PORTS: Final = 64
+"""Each takes a socket.  No test sends more SYNs to one port through one node."""
 _MAX_UNREAD: Final = 256
 """Limit for the frames that are read after a timeout."""
 
@@ -183,6 +187,38 @@ class SynSender:
         packet_sockets.give_back(self._socket)
 
 
+class Destination(NamedTuple):
+    """A port of an address, and the MAC address of the host that gets the SYNs."""
+
+    address: str
+    port: int
+    mac: bytes
+
+
+class Replies(NamedTuple):
+    """The numbers of SYN-ACKs and resets."""
+
+    accepted: int
+    refused: int
+
+
+async def count_replies(
+    interface: str, source: str, syns: Mapping[Destination, int], timeout: float, ttl: int = USUAL_TTL
+) -> dict[Destination, Replies]:
+    """Send so many SYNs to each destination, from silent ports, and count the replies.  Raises OSError."""
+    with (
+        closing(SynSender(interface, ip_address(source))) as sender,
+        reserve_silent_ports(source, min(sum(syns.values()), _MAX_SOURCE_PORTS)) as reserved,
+    ):
+        source_ports = cycle(reserved)
+        series = ([(each, next(source_ports)) for _ in range(syns[each])] for each in sorted(syns))
+        sent = list(filter(None, chain(*zip_longest(*series))))  # in turns, so a rate limit favors no node
+        frames = (Syn(each.mac, ip_to_bytes(each.address), each.port, own_port) for each, own_port in sent)
+        replies = await sender.send(frames, sender.mac, timeout, ttl)
+    outcomes = Counter((sent[reply.place][0], reply.accepted) for reply in replies)
+    return {each: Replies(outcomes[each, True], outcomes[each, False]) for each in syns}
+
+
 @contextmanager
 def reserve_silent_ports(address: str, count: int) -> Iterator[list[int]]:
     """Yield TCP ports of a local address at which the kernel drops SYN-ACKs.  Raises OSError.
@@ -231,12 +267,10 @@ def _decode_tcp(frame: bytes) -> tuple[tuple[int, int, int], int]:
 class AddressQuery:
     """Resolves one address on one interface, by ARP or NDP."""
 
-    def __init__(
-        self, interface: str, address: IPv4Address | IPv6Address, own: IPv4Address | IPv6Address | None = None
-    ) -> None:
-        """Open the socket.  Raises OSError.  Without the sender `own`, that waits for the RTNL lock."""
+    def __init__(self, interface: str, address: IPv4Address | IPv6Address) -> None:
+        """Open the socket.  Raises OSError."""
         self._address = address
-        self._socket, self._query = open_query(interface, address, own)
+        self._socket, self._query = open_query(interface, address)
         self.mac = read_mac(self._socket)
         """MAC address of this machine."""
 

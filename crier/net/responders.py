@@ -12,11 +12,9 @@ from crier.net import arp, bpf, ndp, packet_sockets
 from crier.net.ethernet import BROADCAST, ETH_P_ARP, ETH_P_IPV6, BadFrame
 
 
-def open_query(
-    interface: str, address: IPv4Address | IPv6Address, own: IPv4Address | IPv6Address | None = None
-) -> tuple[socket.socket, bytes]:
+def open_query(interface: str, address: IPv4Address | IPv6Address) -> tuple[socket.socket, bytes]:
     """Return a packet socket for the replies about an address, and the request to send.  Raises OSError."""
-    source, target = (own or own_address(interface, address)).packed, address.packed
+    source, target = own_address(interface, address).packed, address.packed
     index = socket.if_nametoindex(interface)
     last = int.from_bytes(target[-4:], "big")  # the socket filters take ranges of the last 32 bits
     if isinstance(address, IPv4Address):

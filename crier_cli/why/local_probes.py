@@ -17,6 +17,7 @@ import socket
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
+from ipaddress import ip_address
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -30,12 +31,13 @@ from crier.inspect.local_probe import REACH_APPLICATION, Answer, ClientLocation,
 from crier.inspect.port_ranges import find_on_demand_ports, sort_main_ports_first
 from crier.kube.model.service import Service
 from crier.net import tcp_check
+from crier.net.lan_client import Destination, count_replies
+from crier.net.responders import own_address
 from crier_cli.common.address_query import may_send_frames, read_neighbors, require_raw_socket_on, resolve
 from crier_cli.common.command import Command
 from crier_cli.common.flags import may_test_as_client
 from crier_cli.common.progress import waiting_for
 from crier_cli.why.client_location import Machine, find_location
-from speaker.controlplane.pages import lan_check
 from speaker.controlplane.pages.kernel_routes import read_routes
 
 SYNS_PER_PORT: Final = 12
@@ -43,6 +45,7 @@ SYNS_PER_PORT: Final = 12
 would miss some nodes."""
 FULLY_TESTED_PORTS: Final = 8
 """With more ports, each gets only `SYNS` (3) raw SYNs.  The kernel sends one instead of three."""
+SYN_TIMEOUT: Final = 1.0
 CONNECT_TIMEOUT: Final = 2.0
 NEEDS_LINUX: Final = f"half-open connections need Linux, and {REACH_APPLICATION} opens full ones"
 
@@ -135,11 +138,15 @@ async def _try_ports(test: LocalProbe, ports: list[int], full_ports: list[int]) 
     targets = [LanConnection("", address, port) for port in ports]
     if test.answer is None:
         return replace(test, connections=await _connect_all(targets))
-    # Send each SYN to the MAC address that the Service's address itself resolves to.
-    hops = dict.fromkeys(targets, address)
     syns = SYNS_PER_PORT if len(ports) <= FULLY_TESTED_PORTS else SYNS
-    connections = await lan_check.connect(location.interface, address, hops, syns=syns)
-    return replace(test, connections=tuple(connections))
+    if test.answer.macs:
+        mac = bytes.fromhex(test.answer.macs[0].replace(":", ""))
+        counts = {Destination(address, port, mac): syns for port in ports}
+        with suppress(OSError):  # the ports stay untested
+            source = str(own_address(location.interface, ip_address(address)))
+            replies = await count_replies(location.interface, source, counts, SYN_TIMEOUT)
+            targets = [LanConnection("", address, each.port, syns, *replies[each]) for each in counts]
+    return replace(test, connections=tuple(targets))
 
 
 async def confirm_with_kernel(test: LocalProbe) -> LocalProbe:

@@ -39,8 +39,8 @@ from speaker.controlplane.feature_set import FeatureSet
 from speaker.controlplane.health import Probes
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.node_facts.collect import FactCollector
+from speaker.controlplane.node_tests.syns import SynRounds
 from speaker.controlplane.pages.handlers import Documents
-from speaker.controlplane.pages.lan_check import send_test_syns
 from speaker.controlplane.pages.service_check import connect_half_open
 from speaker.controlplane.planner import Planner
 from speaker.controlplane.reporter import Reporter
@@ -138,6 +138,7 @@ class ControlPlane:
             metrics=self.metrics,
             record_event=self._record_event,
         )
+        self._syn_rounds = SynRounds(dataplane, balance=settings.balance)
         context = Context(
             settings,
             api,
@@ -145,7 +146,7 @@ class ControlPlane:
             dataplane,
             bgp,
             self.reporter.announced.services,
-            send_test_syns=partial(send_test_syns, dataplane, balance=settings.balance),
+            send_test_syns=self._syn_rounds.send,
             connect_half_open=partial(connect_half_open, api),
             find_persistent_peers=self._find_persistent_peers,
             take_client_attempts=lambda: self.features.take_client_attempts(),  # noqa: PLW0108
@@ -336,6 +337,7 @@ class ControlPlane:
             self._plan_due.set()
 
     def _handle_members(self) -> None:
+        self._syn_rounds.handle_members()
         self.reporter.handle_owners()
         self._publish_node_facts()
         self.features.notify(lambda feature: feature.handle_members())

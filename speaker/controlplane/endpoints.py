@@ -61,14 +61,5 @@ class HttpEndpoints:
         # `LanCheck` adds a query parameter to `/why` (a `Queried` handler) that tests a Service with SYNs to
         # other nodes.  Only authenticated clients may send packets that way, so plain HTTP lacks it.
         why = self._documents.authenticated_why()
-        # `plan` has each Service's addresses.  With `--balance`, nodes pass connections on to each other, so
-        # the SYNs get a special TTL that keeps them on the tested node.
-        handlers["/why"] = LanCheck(
-            why,
-            api,
-            self._context.dataplane,
-            lambda: self._planner.plan,
-            self._judge_move,
-            balance=settings.balance,
-        ).handler
+        handlers["/why"] = LanCheck(why, self._context, lambda: self._planner.plan, self._judge_move).handler
         await metrics_server.serve_metrics(handlers, settings, settings.node_name, api)

@@ -2,8 +2,8 @@
 
 The control plane never imports a feature.  It calls the hooks of `Feature`, and a feature acts on the
 control plane only through `Context`.  Beside this module, a feature may import only data: the plan
-(`l2/plan.py`) and the texts of Events (`status/events.py`).  `setup.cfg` enforces that.
-`speaker/feature_list.py` says when each feature is loaded.
+(`l2/plan.py`), the texts of Events (`status/events.py`), and the rules of `node_tests`.  `setup.cfg` enforces
+that.  `speaker/feature_list.py` says when each feature is loaded.
 
 A *plan* (`L2Plan`) lists all VIPs with the nodes that may own them, and is made from a `ClusterView`, the
 cluster's objects at one moment.
@@ -123,12 +123,12 @@ class Context(NamedTuple):
     bgp: BgpRoutes
     announced_in_layer2: Collection[str]
     """The Services for which this node replies to ARP or NDP at present, as `namespace/name`."""
-    send_test_syns: Callable[[Iterable[LanConnection], float, int], Awaitable[list[LanConnection]]]
-    """Sends SYNs for VIPs to other nodes over the LAN, given a timeout in seconds and the number of SYNs."""
+    send_test_syns: Callable[[Mapping[LanConnection, int], float], Awaitable[list[LanConnection]]]
+    """Sends so many SYNs to other nodes, given a timeout in seconds.  Omits the nodes out of its reach."""
     connect_half_open: Callable[
         [Service, Sequence[LanConnection], float, int], Awaitable[list[LanConnection]]
     ]
-    """Does the same through this node's own kernel."""
+    """Tests ports through this node's own kernel, given the timeout and the number of SYNs for each."""
     find_persistent_peers: Callable[[], frozenset[str]]
     """Returns the nodes that would forward a moved VIP's open connections back to this node."""
     take_client_attempts: Callable[[], Mapping[Port, Tally]]

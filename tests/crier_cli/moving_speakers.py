@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 from typing import Any
 from urllib.parse import parse_qs
 
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import VerdictDocument, judge
+from crier.inspect.lan_document import SYNS
+from crier.inspect.move_tests import Verdict, VerdictDocument
 from crier.inspect.speaker_documents import SpeakerDocument, SpeakerVip
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION, NODE_ANNOTATION
 from crier.kube.model.wire import decode_meta
@@ -39,13 +39,17 @@ class Speakers:
             or {}
         )
 
-    def _test(self, node: str) -> list[LanConnection]:
-        return [LanConnection(node, VIP, 80, 3, self._accepted[node])] if node in self._accepted else []
+    def _judge(self, target: str, present: str) -> Verdict:
+        if (accepted := self._accepted.get(target)) is None:
+            return Verdict.UNTESTED
+        if accepted < self._accepted.get(present, SYNS):
+            return Verdict.FAILED
+        return Verdict.PASSED if accepted else Verdict.UNTESTED
 
     async def fetch(self, pod: Any, path: str, *_: object) -> VerdictDocument | SpeakerDocument:
         if path.startswith("/why"):  # a request to send test SYNs through the node `to`
             (target,) = parse_qs(path.partition("?")[2])["to"]
-            return VerdictDocument(pod.node, judge(self._test(target), self._test(pod.node)))
+            return VerdictDocument(pod.node, self._judge(target, pod.node))
         # As the controller does if clients get no replies: move the VIP back, and avoid the new node.
         annotations = await self.read_annotations()
         owner = annotations.get(NODE_ANNOTATION, "iris1")

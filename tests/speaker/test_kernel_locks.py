@@ -11,7 +11,7 @@ import trio
 from crier.net import ndp
 from crier.net.packets import ip_to_bytes
 from memberlist import Config
-from speaker.controlplane.pages import host, lan_check
+from speaker.controlplane.pages import host
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.settings import DataPlaneSettings
@@ -58,12 +58,6 @@ async def read_host_page(*_):
     assert "eth0" in {each.name for each in (await host.document(settings(), (), ping=Mock())).interfaces}
 
 
-async def resolve_a_peer(_, peer):
-    assert await lan_check._find_macs("eth0", [peer.ipv4]) == {
-        peer.ipv4: bytes.fromhex(peer.mac().replace(":", ""))
-    }
-
-
 async def poll_lan_prefixes(*_):
     link = LanLink(socket.if_nametoindex("eth0"), "eth0", bytes(6))
     pools = Mock(pools={"lan": (SimpleNamespace(suffixes=True), link)})
@@ -80,7 +74,6 @@ async def poll_lan_prefixes(*_):
         follow_links_groups_and_neighbors,
         scrape_metrics,
         read_host_page,
-        resolve_a_peer,
         poll_lan_prefixes,
     ],
 )

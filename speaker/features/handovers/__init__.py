@@ -17,11 +17,11 @@ has 192.0.2.200 and is cordoned:
     probation.py       after a move: whether the clients get replies
     client_watch.py    runs the probation on the new owner; `attempts.py` samples the clients' packets
     former_owner.py    confirms the new owner's report
-    node_tests.py      compares another node with this one
+    target_tests.py    compares another node with this one
     vip_flows.py       reads conntrack
     statuses.py        writes the annotations
 
 Both checks miss a fault that hits only large packets, a few of many pods, or clients that never reach the new
-node or that the former one does not know.  With BGP, the nodes that get a cordoned node's traffic are not
-tested.
+node or that the former one does not know.  A Service without TCP ports, or with source ranges, has only the
+probation.  With BGP, the nodes that get a cordoned node's traffic are not tested.
 """

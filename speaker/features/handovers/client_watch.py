@@ -18,7 +18,7 @@ from typing import Final
 import trio
 
 from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import Tally, count_syns
+from crier.inspect.move_tests import Tally
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, UNANSWERED_ANNOTATION
 from crier.net.conntrack import FlowTuple
@@ -26,7 +26,8 @@ from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
-from speaker.features.handovers import attempts, node_tests, statuses
+from speaker.controlplane.node_tests.ports import count_syns
+from speaker.features.handovers import attempts, statuses, target_tests
 from speaker.features.handovers.probation import (
     PROBATION_TIME,
     Attempt,
@@ -172,8 +173,8 @@ class ClientWatch:
             return Tally(tries=1)
         if planned.service.has_source_ranges:  # these may block the SYNs, so the former owner tests itself
             return Tally(tries=1)
-        targets = [LanConnection(former_owner, kind.vip, kind.port)]
-        results = await context.send_test_syns(targets, node_tests.SYN_TIMEOUT, count_syns(planned.slices))
+        syns = {LanConnection(former_owner, kind.vip, kind.port): count_syns(planned.slices)}
+        results = await context.send_test_syns(syns, target_tests.SYN_TIMEOUT)
         return Tally.of(results[0]) if results else Tally()
 
     async def _report(self) -> None:

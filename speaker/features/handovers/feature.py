@@ -16,8 +16,8 @@ from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.handovers.client_watch import ClientWatch
 from speaker.features.handovers.former_owner import FormerOwner
-from speaker.features.handovers.node_tests import judge_for_user
 from speaker.features.handovers.reporter import HandoverReporter
+from speaker.features.handovers.target_tests import judge_for_user
 
 
 class Handovers(Feature):

@@ -20,25 +20,26 @@ import struct
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from ipaddress import ip_address
 from typing import Final
 
 import trio
 
 from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import Verdict, count_syns, is_testable
+from crier.inspect.move_tests import Verdict
 from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, ServiceL2Status
 from crier.net.netlink import BadNetlink
 from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
+from speaker.controlplane.node_tests.ports import count_syns, is_testable
 from speaker.features.handovers import statuses
-from speaker.features.handovers.node_tests import SYN_TIMEOUT, ServiceTest, compare, repeat_if_failed
 from speaker.features.handovers.probation import PROBATION_TIME, describe_client, read_move_by_controller
 from speaker.features.handovers.safe_handovers import can_take_back
+from speaker.features.handovers.target_tests import SYN_TIMEOUT, judge_until_confirmed
 from speaker.features.handovers.vip_flows import PROTOCOL_NAMES, is_answered, read_entries
+from speaker.ipc.messages import TcpPort
 
 POLL_INTERVAL: Final = 0.2
 """Seconds between two looks at the ServiceL2Statuses, while a VIP of this node is on probation elsewhere."""
@@ -156,8 +157,9 @@ class FormerOwner:
         """Return whether the new owner repeatedly does worse than this node on the ports in its report."""
         if not is_testable(planned.service):
             return False
-        tests = [ServiceTest(planned, _list_reported_ports(status, planned))]
-        return await repeat_if_failed(partial(compare, self._context, tests, status.node)) is Verdict.FAILED
+        numbers = _list_reported_ports(status, planned)
+        ports = {TcpPort(vip, number): planned for vip in planned.addresses for number in numbers}
+        return await judge_until_confirmed(self._context, ports, status.node) is Verdict.FAILED
 
     async def _do_pods_fail(self, status: ServiceL2Status, planned: PlannedService) -> bool:
         """Return whether the report has TCP ports, and each fails through this node, too."""

@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 from crier.inspect.move_tests import MAX_TESTED_NODES, Tally
 from crier.kube.model.states import MAX_LISTED
 from speaker.controlplane.l2.plan import ServiceChange
+from speaker.controlplane.node_tests.compare import is_worse
 
 PROBATION_TIME: Final = 120.0
 """Seconds for which a moved VIP is watched.  For so long, conntrack remembers a closed connection."""
@@ -125,8 +126,8 @@ class _Suspicion:
 
     def list_harmed_clients(self) -> list[str]:
         """Return the clients for whose failures this node is to blame, those with the most first."""
-        is_unusual = self.attempts.is_worse_than(USUAL_FAILURES, USUAL_TOLERANCE)
-        if not is_unusual or not self.attempts.is_worse_than(self.tests, FORMER_OWNER_TOLERANCE):
+        is_unusual = is_worse(self.attempts, USUAL_FAILURES, USUAL_TOLERANCE)
+        if not is_unusual or not is_worse(self.attempts, self.tests, FORMER_OWNER_TOLERANCE):
             return []
         # While other clients get replies, a single failure may be a lost packet.
         enough = 1 if self.attempts.failure_rate == 1 else 3

@@ -31,7 +31,8 @@ from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, ServiceChange
-from speaker.features.handovers import node_tests, statuses
+from speaker.controlplane.node_tests.ports import choose_ports
+from speaker.features.handovers import statuses, target_tests
 from speaker.features.handovers.idle_vips import IdleVips
 from speaker.features.handovers.safe_handovers import Handover, Review, SafeHandovers
 from speaker.ipc.messages import Successors
@@ -131,8 +132,9 @@ class HandoverReporter:
             # The plan may have changed since the review.  The next review drops such a handover.
             plan = self._handovers.plan
             services = [each for each in map(plan.services.get, handover.services) if each and each.vips]
+            ports = choose_ports(services, target_tests.MAX_PORTS)
+            verdict = await target_tests.judge_target(self._context, ports, handover.target)
             if services:
-                verdict = await node_tests.judge_target(self._context, plan, services, handover.target)
                 self._handovers.note_test(handover, unix_time(), verdict)
 
         async with trio.open_nursery() as nursery:

@@ -17,7 +17,7 @@ that share an address form a *group*, and move together.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
@@ -114,6 +114,10 @@ class _TestResult(NamedTuple):
     @property
     def keeps_failing(self) -> bool:
         return self.failures >= FAILURES_TO_REPORT
+
+    @property
+    def is_excused(self) -> bool:
+        return self.keeps_failing and self.verdict is Verdict.EXCUSED
 
     def for_pods_on(self, ready_nodes: frozenset[str]) -> _TestResult:
         """Return what remains of the result now that the ready pods are on these nodes."""
@@ -320,7 +324,7 @@ class SafeHandovers:
     def _add_tests(
         self,
         review: Review,
-        options: Iterable[Handover],
+        options: Sequence[Handover],
         earlier: Mapping[Handover, _TestResult],
         move: Move,
         now: float,
@@ -339,6 +343,11 @@ class SafeHandovers:
                 review.passed[handover] = move.reason
             if not self._is_skipped(handover):
                 return
+        # No target has passed.  If a NetworkPolicy is the reason, none ever will.
+        excused = (each for each in options if self._results[each].is_excused)
+        if move.reason in PLANNED_CAUSES and (last_resort := next(excused, None)):
+            review.failed.remove(last_resort)
+            review.passed[last_resort] = move.reason
 
     def _list_failed_targets(self, options: Iterable[Handover]) -> list[Doubt]:
         return [Doubt(each.target, Reason.FAILS_TESTS) for each in options if self._is_skipped(each)]
@@ -354,7 +363,7 @@ class SafeHandovers:
         has_passed = verdict is Verdict.PASSED
         self._results[handover] = before._replace(
             verdict=verdict,
-            failures=before.failures + 1 if verdict is Verdict.FAILED else 0,
+            failures=before.failures + 1 if verdict in (Verdict.FAILED, Verdict.EXCUSED) else 0,
             next_at=now + (RETEST_INTERVAL if has_passed else before.retry_pause),
             retry_pause=FIRST_RETRY if has_passed else min(2 * before.retry_pause, RETEST_INTERVAL),
         )

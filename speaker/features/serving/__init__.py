@@ -5,7 +5,6 @@
     tester.py   when to send test SYNs, and which verdict follows
     trial.py    whether one node is clearly worse than another
     damping.py  how often, and to which nodes, failed tests may move a VIP
-    syns.py     sends the SYNs
     orders.py   tells an owner that has lost the API server of a cordon, a drain or the end of its pod
 
 The tests are an option (`--serving-tests`), and the orders are not.

@@ -7,20 +7,19 @@ later if the lead has not, because the lead may be ill, or may itself be the onl
 
 from __future__ import annotations
 
-import math
 from bisect import bisect_right
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
 from functools import cached_property
-from itertools import chain, islice, zip_longest
+from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.election.ranking import Doubt, Reason, rank_nodes
 from crier.election.sessions import has_affinity
-from crier.inspect.move_tests import is_testable
-from crier.kube.model.endpoints import count_endpoints
 from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
+from speaker.controlplane.node_tests.compare import Pods, count_pods, find_zone
+from speaker.controlplane.node_tests.ports import choose_ports, is_testable
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import MemberStatus, TcpPort, Vip
 from speaker.ipc.sorted_vips import find_entries
@@ -30,7 +29,6 @@ TESTERS: Final = 2
 MAX_ALTERNATIVES: Final = 2
 MAX_PORTS: Final = 4
 """Largest number of pairs of address and port that are tested for VIPs that move together."""
-_ZONE_LABEL: Final = "topology.kubernetes.io/zone"
 
 
 class MoveLimits(NamedTuple):
@@ -42,23 +40,6 @@ class MoveLimits(NamedTuple):
     def select(self, nodes: Iterable[str]) -> tuple[str, ...]:
         """Return those of the nodes to which the VIP may move."""
         return tuple(name for name in nodes if self.may_move and name not in self.failed_on)
-
-
-class Pods(NamedTuple):
-    """The pods behind a port, as they matter for a test."""
-
-    number: int
-    own_shares: Mapping[str, float]
-    """For each node with pods, the share of its connections that go to these."""
-
-    def find_excused_share(self, node: str, alternative: str) -> float:
-        """Return the share of test SYNs that may fail through a healthy node, but not through the other.
-
-        A node's own pods see the tester's address, which a NetworkPolicy may deny.  For all other pods, the
-        node masquerades it.  Two nodes that use only their own pods treat the tester alike.
-        """
-        share = self.own_shares.get(node, 0.0)
-        return 0.0 if share == self.own_shares.get(alternative) == 1 else share
 
 
 class Case(NamedTuple):
@@ -196,7 +177,7 @@ class Cases:
             node,
             addresses,
             # A failing node is retested even without an alternative, or its verdict would expire.
-            dict(self._list_ports(services)) if failure else self._select_ports(services, node, alternatives),
+            self._list_ports(services) if failure else self._select_ports(services, node, alternatives),
             alternatives,
             successors=limits.select(alternatives),
             has_same_pods=not tests_itself and self._use_same_pods(services, (node, *alternatives)),
@@ -215,7 +196,7 @@ class Cases:
         """Return the ports whose failure the node's own pods could not explain."""
         return {
             port: pods
-            for port, pods in self._list_ports(services)
+            for port, pods in self._list_ports(services).items()
             if any(pods.find_excused_share(node, name) < 1 for name in alternatives)
         }
 
@@ -230,36 +211,13 @@ class Cases:
         able = (name for name in ranked if name != node and all(name in each for each in candidates))
         return list(islice(able, MAX_ALTERNATIVES + 1))
 
-    def _list_ports(self, services: Iterable[PlannedService]) -> Iterator[tuple[TcpPort, Pods]]:
-        """Yield the ports to test, beginning with the first of each Service and address."""
-        by_address = (
-            [(TcpPort(address, number), pods) for number in planned.service.tcp_ports[:MAX_PORTS]]
-            for planned in services
-            # With affinity, all SYNs through a node reach one pod, which may be the only broken one.
-            if is_testable(planned.service) and not has_affinity(planned.service)
-            for pods in [self._count_pods(planned)]
-            for address in planned.addresses
-        )
-        return islice(filter(None, chain(*zip_longest(*by_address))), MAX_PORTS)
-
-    def _count_pods(self, planned: PlannedService) -> Pods:
-        service = planned.service
-        by_node = count_endpoints(endpoint for each in planned.slices for endpoint in each.endpoints)
-        # Each IP family has its own endpoints.
-        number = math.ceil(sum(by_node.values()) / len(planned.addresses))
-        if service.has_local_policy or service.prefers_same_node:
-            return Pods(number, dict.fromkeys(by_node, 1.0))
-        zones = {node: self._find_zone(node) if service.prefers_same_zone else None for node in by_node}
-        by_zone = Counter[str | None]()
-        for node, count in by_node.items():
-            by_zone[zones[node]] += count
-        return Pods(number, {node: count / by_zone[zones[node]] for node, count in by_node.items()})
-
-    def _find_zone(self, node: str) -> str | None:
-        return self._nodes[node].labels.get(_ZONE_LABEL) if node in self._nodes else None
+    def _list_ports(self, services: Iterable[PlannedService]) -> dict[TcpPort, Pods]:
+        # With affinity, all SYNs through a node reach one pod, which may be the only broken one.
+        ports = choose_ports((each for each in services if not has_affinity(each.service)), MAX_PORTS)
+        return {port: count_pods(planned, self._nodes) for port, planned in ports.items()}
 
     def _use_same_pods(self, services: Iterable[PlannedService], nodes: Iterable[str]) -> bool:
-        has_one_zone = len(set(map(self._find_zone, nodes))) == 1
+        has_one_zone = len({find_zone(node, self._nodes) for node in nodes}) == 1
         return not any(
             service.has_local_policy
             or service.prefers_same_node

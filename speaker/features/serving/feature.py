@@ -17,7 +17,6 @@ from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.node import Node
-from crier.net.lan_client import SERVE_HERE_TTL, USUAL_TTL
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.metrics import Family, Reported
@@ -29,13 +28,13 @@ from speaker.controlplane.status import events
 from speaker.features.serving.cases import Cases, list_sharers
 from speaker.features.serving.clients import FailingClients
 from speaker.features.serving.orders import Orders
-from speaker.features.serving.syns import SYN_TIMEOUT, SynRounds
-from speaker.features.serving.tester import ROUND_INTERVAL, TRIAL_SYNS, Test, Tester
+from speaker.features.serving.tester import ROUND_INTERVAL, TRIAL_SYNS, Tester
 from speaker.ipc.messages import FailingPorts, PublishVerdicts, TcpPort
 from speaker.ipc.verdicts import NodeVerdict, Outcome
 
 log = logs.get(__name__)
 
+SYN_TIMEOUT: Final = 0.5
 MAX_LISTED: Final = 64
 """Largest number of a node's failing VIPs in `/status`."""
 API_TIMEOUT: Final = 2.0
@@ -74,10 +73,8 @@ class ServingTests(Feature):
         self._clients = FailingClients()
         self._orders = Orders(context.dataplane)
         self._tester = Tester(self._me, context.settings.hiccup_time)
-        self._syns = SynRounds(context.dataplane, SERVE_HERE_TTL if context.settings.balance else USUAL_TTL)
 
     async def start(self, nursery: trio.Nursery) -> None:
-        self._syns.handle_members()
         nursery.start_soon(self._run, nursery)
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
@@ -87,7 +84,6 @@ class ServingTests(Feature):
 
     def handle_members(self) -> None:
         self._cases = None
-        self._syns.handle_members()
 
     def handle_vip_statuses(self) -> None:
         self._cases = None
@@ -145,21 +141,23 @@ class ServingTests(Feature):
     async def _test(self, now: float) -> list[NodeVerdict]:
         if not (tests := self._tester.plan_round(self._read_cases(), now)):
             return []
-        results: dict[tuple[str, TcpPort], Tally] = {}
+        syns = {
+            LanConnection(node, *port): count for test in tests for (node, port), count in test.syns.items()
+        }
+        found: list[LanConnection] = []
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._test_own_node, tests, results)
-            results.update(await self._syns.send(tests))
+            nursery.start_soon(self._test_own_node, syns, found)
+            found += await self._context.send_test_syns(syns, SYN_TIMEOUT)
+        results = {(each.node, TcpPort(each.address, each.port)): Tally.of(each) for each in found}
         verdicts = self._tester.judge_round(self._read_cases(), tests, results, now)
         self._report(verdicts)
         return verdicts
 
-    async def _test_own_node(self, tests: Iterable[Test], results: dict[tuple[str, TcpPort], Tally]) -> None:
-        for port in (port for test in tests for node, port in test.syns if node == self._me):
-            target = [LanConnection(self._me, *port)]
-            services = (each.service for each in list_sharers(self._plan, port.address))
-            if service := next((each for each in services if port.number in each.tcp_ports), None):
-                for result in await self._context.connect_half_open(service, target, SYN_TIMEOUT, TRIAL_SYNS):
-                    results[self._me, port] = Tally.of(result)
+    async def _test_own_node(self, targets: Iterable[LanConnection], found: list[LanConnection]) -> None:
+        for target in (each for each in targets if each.node == self._me):
+            services = (each.service for each in list_sharers(self._plan, target.address))
+            if service := next((each for each in services if target.port in each.tcp_ports), None):
+                found += await self._context.connect_half_open(service, [target], SYN_TIMEOUT, TRIAL_SYNS)
 
     def _report(self, verdicts: Iterable[NodeVerdict]) -> None:
         """Log the news about each VIP.  A Service gets one Event for all its addresses."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 from typing import TypeAlias
 
 from crier.inspect.move_tests import Tally
+from speaker.controlplane.node_tests.compare import measure_gap
 from speaker.features.serving.cases import Case
 from speaker.ipc.messages import TcpPort
 
@@ -41,30 +41,12 @@ def find_better_node(case: Case, results: Results, min_gap: float) -> str:
             if (case.node, port) in results and (name, port) in results
         }
         helps = any(
-            _measure_unexcused_gap(own, other, case.ports[port].find_excused_share(case.node, name)) > min_gap
+            measure_gap(own, other, case.ports[port].find_excused_share(case.node, name)) > min_gap
             for port, (own, other) in pairs.items()
             # If each node has its own pods, partial failures may come from load, which would follow the VIP.
             if case.has_same_pods or own.failure_rate == 1
         )
-        harms = any(_measure_gap(other, own) > LIKELY_GAP for own, other in pairs.values())
+        harms = any(measure_gap(other, own) > LIKELY_GAP for own, other in pairs.values())
         if helps and not harms:
             failure_rates[name] = sum(other.failure_rate for _, other in pairs.values())
     return min(failure_rates, key=failure_rates.__getitem__, default="")
-
-
-def _measure_gap(worse: Tally, better: Tally) -> float:
-    """Return by how many standard deviations the first failure rate is higher (two-proportion z-test)."""
-    rate = worse.plus(better).failure_rate
-    deviation = math.sqrt(rate * (1 - rate) * (1 / worse.tries + 1 / better.tries))
-    return (worse.failure_rate - better.failure_rate) / deviation if deviation else 0.0
-
-
-def _measure_unexcused_gap(worse: Tally, better: Tally, excused_share: float) -> float:
-    """Return the same, if the first node may lose this share of its SYNs in any case."""
-    rate = better.failure_rate
-    excused = max(rate, excused_share)
-    if excused >= 1:
-        return 0.0
-    deviation = math.sqrt(excused * (1 - excused) / worse.tries + rate * (1 - rate) / better.tries)
-    gap = (worse.failure_rate - excused) / deviation if excused_share else math.inf
-    return min(gap, _measure_gap(worse, better))

@@ -43,7 +43,6 @@ from speaker.features.pod_failover.report_writer import NodeReportWriter
 from speaker.features.serving import tester
 from speaker.features.serving.feature import ServingTests
 from speaker.features.serving.orders import Orders
-from speaker.features.serving.syns import SynRounds
 from speaker.features.symmetric_routing import feature as symmetric_routing
 from tests.speaker.controlplane.lab import SPACE, running
 from tests.speaker.features import running_features
@@ -211,14 +210,13 @@ async def test_egress_is_cleaned_up_after_a_restart_without_the_flag(cluster, mo
 async def test_the_hooks_of_the_serving_tests_are_called(cluster, monkeypatch):
     hooks = HookRecorder(monkeypatch, ServingTests)
     hooks.watch(Orders, "handle_plan")
-    hooks.watch(SynRounds, "handle_members")
     hooks.watch(tester.Tester, "handle_failing_ports")
     async with after_each_input(cluster, "--serving-tests") as speaker:
         await read_status(speaker)
         speaker.program.metrics.registry.render()
     hooks.check(
         handle_plan=[Orders.handle_plan],
-        handle_members=[SynRounds.handle_members],
+        handle_members=[],
         handle_vip_statuses=[],
         handle_failing_ports=[tester.Tester.handle_failing_ports],
     )

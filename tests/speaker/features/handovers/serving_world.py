@@ -96,7 +96,9 @@ class Speaker:
             dataplane=self.dataplane,
             announced_in_layer2=self.announced,
             send_test_syns=world.send_syns,
-            connect_half_open=lambda _, *test: world.send_syns(*test, through=name),
+            connect_half_open=lambda _, targets, timeout, syns: world.send_syns(
+                dict.fromkeys(targets, syns), timeout, through=name
+            ),
             find_persistent_peers=partial(frozenset, NODES),
             send=lambda _: None,
         )
@@ -172,10 +174,10 @@ class ServingWorld(World):
         ]
 
     async def send_syns(
-        self, targets: list[LanConnection], timeout: float, syns: int, through: str = ""
+        self, targets: dict[LanConnection, int], timeout: float, through: str = ""
     ) -> list[LanConnection]:
         results = []
-        for target in targets:
+        for target, syns in targets.items():
             found = [
                 each
                 for each, _ in self._rng.choices(
@@ -187,7 +189,9 @@ class ServingWorld(World):
                     target, sent=syns, accepted=found.count(ACCEPTED), refused=found.count(REFUSED)
                 )
             )
-        await trio.sleep(timeout if any(each.accepted + each.refused < syns for each in results) else 0.01)
+        await trio.sleep(
+            timeout if any(each.accepted + each.refused < each.sent for each in results) else 0.01
+        )
         return results
 
     async def annotate_status(self, _: object, name: str, patch: dict, namespace: str) -> None:

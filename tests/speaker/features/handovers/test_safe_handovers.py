@@ -23,7 +23,8 @@ from crier.inspect.move_tests import Verdict
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION, NODE_ANNOTATION
 from crier.kube.model.service import ServicePort
 from speaker.controlplane.l2.plan import plan
-from speaker.features.handovers import node_tests
+from speaker.controlplane.node_tests.ports import choose_ports
+from speaker.features.handovers import target_tests
 from speaker.features.handovers.safe_handovers import (
     FAILURES_TO_REPORT,
     RETEST_INTERVAL,
@@ -260,11 +261,13 @@ async def judge(a: NodeA, through_b: dict, through_a: dict) -> Verdict:
         ]
 
     context = MagicMock(
-        send_test_syns=AsyncMock(side_effect=lambda tested, _, syns: count(through_b, tested, syns)),
+        send_test_syns=AsyncMock(
+            side_effect=lambda syns, _: [count(through_b, [each], syns[each])[0] for each in syns]
+        ),
         connect_half_open=AsyncMock(side_effect=lambda _, tested, __, syns: count(through_a, tested, syns)),
     )
     services = [each for each in a.handovers.plan.services.values() if VIP in each.addresses]
-    return await node_tests.judge_target(context, a.handovers.plan, services, "b")
+    return await target_tests.judge_target(context, choose_ports(services, target_tests.MAX_PORTS), "b")
 
 
 @pytest.mark.parametrize(
@@ -287,26 +290,44 @@ async def judge(a: NodeA, through_b: dict, through_a: dict) -> Verdict:
 async def test_a_target_must_do_as_well_as_this_node_on_each_port(
     a: NodeA, through_b, through_a, verdict
 ) -> None:
-    a.put_service(ready="abb")
+    a.put_service(ready="acc")
     a.put_service("mail", ready="b", tcp_ports=(25,))
     assert await judge(a, through_b, through_a) is verdict
 
 
 @pytest.mark.parametrize("untestable", [{"tcp_ports": ()}, {"has_source_ranges": True}], ids=str)
-async def test_another_service_tests_the_target_of_one_that_takes_no_syn(a: NodeA, untestable) -> None:
+async def test_a_service_that_stays_gets_no_syn(a: NodeA, untestable) -> None:
     a.put_service(ready="b", **untestable)
-    assert await judge(a, {}, {}) is Verdict.UNTESTED
     a.put_service("other", "10.20.30.2", ready="c")
-    assert [await judge(a, {80: each}, {}) for each in (WORKS, SILENT)] == [Verdict.PASSED, Verdict.FAILED]
+    assert await judge(a, {80: SILENT}, {}) is Verdict.UNTESTED
 
 
-async def test_another_service_can_only_speak_against_the_target_of_one_whose_pods_are_silent(
-    a: NodeA,
+@pytest.mark.parametrize(
+    ("pods", "local", "through_b", "verdict"),
+    [
+        ("abc", False, (2 / 3, 0), Verdict.EXCUSED),
+        ("abc", False, (1 / 3, 0), Verdict.FAILED),
+        ("acd", False, (2 / 3, 0), Verdict.FAILED),
+        ("b", False, SILENT, Verdict.FAILED),
+        ("bbb", True, (2 / 3, 0), Verdict.FAILED),
+    ],
+)
+async def test_a_network_policy_excuses_only_the_share_of_the_targets_pods(
+    a: NodeA, pods, local, through_b, verdict
 ) -> None:
-    a.put_service(ready="b")
-    a.put_service("other", "10.20.30.2", ready="c", tcp_ports=(25,))
-    assert await judge(a, {80: SILENT}, {80: SILENT}) is Verdict.UNTESTED
-    assert await judge(a, {80: SILENT, 25: SILENT}, {80: SILENT}) is Verdict.FAILED
+    a.put_service(ready=pods, local=local)
+    assert await judge(a, {80: through_b}, {}) is verdict
+
+
+def test_an_excused_target_gets_the_vip_only_if_no_other_passes(a: NodeA) -> None:
+    a.put_service(ready="abc")
+    a.cordon()
+    assert not a.run_tests(failing="bd", others=Verdict.EXCUSED, seconds=1).passed
+    review = a.run_tests(failing="bd", others=Verdict.EXCUSED, seconds=10)
+    assert (targets(review.passed), targets(review.failed)) == ("c", "bd")
+    for handover in review.failed[:1]:
+        a.handovers.note_test(handover, a.now, Verdict.PASSED)
+    assert targets(a.review().passed) == "b"
 
 
 @pytest.mark.parametrize("local", [False, True])
@@ -390,23 +411,18 @@ def test_a_test_that_comes_before_kube_proxy_is_soon_repeated(a: NodeA) -> None:
         ({}, False, Verdict.PASSED),
         ({}, True, Verdict.FAILED),
         ({"tcp_ports": ()}, False, Verdict.UNTESTED),
-        ({"tcp_ports": ()}, True, Verdict.FAILED),
-        ({"has_source_ranges": True}, True, Verdict.FAILED),
+        ({"has_source_ranges": True}, True, Verdict.UNTESTED),
     ],
 )
 async def test_a_command_gets_a_pass_only_for_what_was_tested(a: NodeA, fields, is_broken, verdict) -> None:
-    """Node b cannot reach the pods on a.  Only the last of the other Services has one there, too."""
-    for number in range(2, 7):
-        a.put_service(f"s{number}", f"10.20.30.{number}", ready="a" if number == 6 else "c")
-    a.put_service(ready="a", **fields)
+    """A NetworkPolicy could explain what the broken node b loses, but a command takes no excuse."""
+    a.put_service(ready="ab", **fields)
 
-    async def send(tested, *_):
-        lost = [("b", VIP), ("b", "10.20.30.6")] * is_broken
-        return [
-            replace_field(each, sent=3, accepted=3 * ((each.node, each.address) not in lost))
-            for each in tested
-        ]
+    async def send(syns, _):
+        return [replace_field(each, sent=24, accepted=12 if is_broken else 24) for each in syns]
 
-    context = MagicMock(send_test_syns=send, connect_half_open=lambda _, *test: send(*test))
-    assert await node_tests.judge_for_user(context, a.handovers.plan, WEB, "b") is verdict
-    assert await node_tests.judge_for_user(context, a.handovers.plan, "default/gone", "b") is Verdict.UNTESTED
+    context = MagicMock(send_test_syns=send, connect_half_open=AsyncMock(return_value=[]))
+    assert await target_tests.judge_for_user(context, a.handovers.plan, WEB, "b") is verdict
+    assert (
+        await target_tests.judge_for_user(context, a.handovers.plan, "default/gone", "b") is Verdict.UNTESTED
+    )

@@ -4,28 +4,30 @@ from __future__ import annotations
 
 import socket
 from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 import trio
 
-from crier.inspect.move_tests import Tally
-from crier.net.lan_client import USUAL_TTL, reserve_silent_ports
+from crier.inspect.lan_document import LanConnection
+from crier.inspect.move_tests import Tally, Verdict
+from crier.net.lan_client import reserve_silent_ports
 from crier.net.packets import ip_to_bytes
 from lab.host import netns
-from speaker.features.serving import syns
-from speaker.features.serving import tester as planner
+from speaker.controlplane.node_tests import syns
+from speaker.features.handovers.target_tests import judge_target
 from speaker.ipc import messages
 from speaker.ipc.dataplane_state import DataPlaneState
+from tests.speaker.controlplane.pages.builders import planned
 from tests.speaker.lan import lan
-from tests.tools.waiting import wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.netns
 VIPS = ("10.77.0.200", "fd77::200")
 
 
 @pytest.fixture
-def hosts(monkeypatch):
-    monkeypatch.setattr(syns, "SYN_TIMEOUT", 0.05)
+def hosts():
     with lan(["tester", "node"]) as (tester, node):
         for vip in VIPS:
             node.ip("address", "add", vip, "dev", "lo")
@@ -34,8 +36,8 @@ def hosts(monkeypatch):
         yield tester, node
 
 
-def send(tester, node, port):
-    """Return the results of five SYNs to a port of each VIP."""
+def run_sender(tester, node, use):
+    """Return the result of `use`, which gets the function that sends the tester's SYNs."""
     own_mac, mac = (bytes.fromhex(host.mac().replace(":", "")) for host in (tester, node))
     dataplane = DataPlaneState(
         messages.Hello(messages.PROTOCOL, "tester", 0, True, 1),
@@ -50,10 +52,15 @@ def send(tester, node, port):
             (messages.LanLink(2, "eth0", own_mac),),
         ),
     )
-    rounds = syns.SynRounds(dataplane, USUAL_TTL)
-    rounds.handle_members()
-    test = planner.Test(None, {("node", messages.TcpPort(vip, port)): 5 for vip in VIPS})
-    return list(netns.inside(tester.namespace, lambda: trio.run(rounds.send, [test])).values())
+    return netns.inside(
+        tester.namespace, lambda: trio.run(use, syns.SynRounds(dataplane, balance=False).send)
+    )
+
+
+def send(tester, node, port):
+    """Return the results of five SYNs to a port of each VIP."""
+    targets = {LanConnection("node", vip, port): 5 for vip in VIPS}
+    return list(map(Tally.of, run_sender(tester, node, lambda send_syns: send_syns(targets, 0.05))))
 
 
 def test_syns_reach_no_application_and_cause_no_arp_request(hosts):
@@ -94,3 +101,26 @@ def test_silence_counts_only_if_the_tester_reaches_the_node_itself(hosts, droppe
     tester, node = hosts
     node.run("nft", f"table inet f {{ chain c {{ type filter hook input priority 0; {dropped} drop; }}; }}")
     wait_until(lambda: send(tester, node, 80) == results)
+
+
+def test_the_syns_before_a_move_cause_no_arp_request_and_leave_no_connection(hosts):
+    tester, node = hosts
+    ports = {messages.TcpPort(vip, 80): planned(("TCP", 80)) for vip in VIPS}
+
+    async def judge(send_syns):
+        context = MagicMock(send_test_syns=send_syns, connect_half_open=AsyncMock(return_value=[]))
+        return await judge_target(context, ports, "node")
+
+    with netns.open_socket(node.namespace, socket.AF_INET6, socket.SOCK_STREAM) as server:
+        server.bind(("::", 80))
+        server.listen()
+        wait_until(lambda: run_sender(tester, node, judge) is Verdict.PASSED)
+        wait_until(lambda: not node.run("ss", "-Htn"))
+    neighbors = tester.ip("neighbour", "show", "nud", "all")
+    assert not [vip for vip in VIPS if vip in neighbors]
+
+
+def test_no_reply_is_lost_among_those_of_many_ports(hosts):
+    targets = {LanConnection("node", vip, port): 3 for vip in VIPS for port in range(1000, 1128)}
+    results = run_sender(*hosts, lambda send_syns: send_syns(targets, PATIENCE))
+    assert [(each.sent, each.accepted, each.refused) for each in results] == [(3, 0, 3)] * len(targets)
