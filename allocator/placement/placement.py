@@ -170,7 +170,7 @@ class Placement:
             self._due_annotations[key] = announcing  # the last write did not take effect
 
     def _review_sharers(self, key: str, addresses: tuple[str, ...]) -> None:
-        """Review the group that a Service leaves: the pods of the remaining Services may be on one node.
+        """Review the group that a Service leaves: only that Service may have kept the others from moving.
 
         One Service of each address is enough, because a review covers its whole group.
         """

@@ -8,27 +8,19 @@ from __future__ import annotations
 import socket
 import struct
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from crier.net import netlink
 
 _NEWNEIGH, _GETNEIGH = 28, 30  # rtnetlink(7)
-_NDA_DST, _NDA_LLADDR = 1, 2
+_NDA_DST: Final = 1
 _NUD_INCOMPLETE: Final = 1
 _NDMSG: Final = struct.Struct("=B3xiH2x")
 """Family, interface index and state."""
 
 
-class Neighbor(NamedTuple):
-    """What the kernel knows about an address on a LAN."""
-
-    mac: bytes = b""
-    is_resolving: bool = False
-    """True if the kernel has sent a request, and has no reply yet."""
-
-
-def read_neighbor(interface: str, address: bytes) -> Neighbor:
-    """Return the entry of an address; an empty one if there is none, or before Linux 5.0."""
+def is_resolving(interface: str, address: bytes) -> bool:
+    """Return whether the kernel has sent a request, and has no reply yet.  False before Linux 5.0."""
     family = socket.AF_INET if len(address) == 4 else socket.AF_INET6
     with suppress(OSError, netlink.BadNetlink), netlink.open_socket(netlink.ROUTING) as kernel:
         head = _NDMSG.pack(family, socket.if_nametoindex(interface), 0)
@@ -36,6 +28,5 @@ def read_neighbor(interface: str, address: bytes) -> Neighbor:
         for message in netlink.messages(kernel.recv(netlink.MAX_DATAGRAM)):
             if message.kind == _NEWNEIGH:
                 _, _, state = _NDMSG.unpack_from(message.body)
-                attributes = dict(netlink.attributes(message.body, _NDMSG.size))
-                return Neighbor(attributes.get(_NDA_LLADDR, b""), state == _NUD_INCOMPLETE)
-    return Neighbor()
+                return bool(state == _NUD_INCOMPLETE)
+    return False

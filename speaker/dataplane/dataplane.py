@@ -19,7 +19,7 @@ import trio
 
 from crier.net.bpf import block
 from crier.net.ethernet import render_mac
-from crier.net.neighbors import read_neighbor
+from crier.net.neighbors import is_resolving
 from crier.net.packets import ip_to_bytes
 from crier.net.tcp_check import find_connect_error
 from crier.ops import logs
@@ -444,7 +444,7 @@ class DataPlane:
             await self._has_silent_peers.wait()
             peers, self._silent_peers = self._silent_peers, {}
             for address, interface in peers.items():
-                if (await trio.to_thread.run_sync(read_neighbor, interface, address)).is_resolving:
+                if await trio.to_thread.run_sync(is_resolving, interface, address):
                     self._perform(self.core.handle_unresolved_peer(address, interface, trio.current_time()))
 
     async def _check_port(self, check: CheckPort) -> None:

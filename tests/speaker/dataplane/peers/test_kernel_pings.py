@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from crier.net.neighbors import Neighbor, read_neighbor
+from crier.net.neighbors import is_resolving
 from crier.net.packets import ip_to_bytes
 from lab.host import netns
 from memberlist import Node, State
@@ -130,13 +130,13 @@ def test_the_neighbor_table_shows_whether_the_kernel_waits_for_a_reply(address):
     with lan(["a"]) as (a,):
 
         def read():
-            return netns.inside(a.namespace, lambda: read_neighbor("eth0", ip_to_bytes(address)))
+            return netns.inside(a.namespace, lambda: is_resolving("eth0", ip_to_bytes(address)))
 
-        assert read() == Neighbor()
+        assert not read()
         a.ip("neighbour", "replace", address, "dev", "eth0", "nud", "incomplete")
-        assert read() == Neighbor(is_resolving=True)
+        assert read()
         a.ip("neighbour", "replace", address, "dev", "eth0", "lladdr", "02:00:00:00:00:09")
-        assert read() == Neighbor(bytes.fromhex("020000000009"))
+        assert not read()
 
 
 def test_lost_peers_are_resolved_sparsely_and_each_once_when_the_link_returns():
