@@ -4,7 +4,7 @@ These classes take 0.6 MiB.  pyroute2's own sockets would import asyncio and muc
 Its `__init__.py` imports all of that, so the container image has an empty one (hack/rootfs.py).  Elsewhere
 the import takes 0.2 s, so import this module only where it is used.
 
-The classes here are those that pyroute2 defines only in modules with such imports.
+`TcMessage` is here, because pyroute2 defines it only in a module with such imports.
 """
 
 from __future__ import annotations
@@ -35,25 +35,6 @@ class TcMessage(nlmsg):  # type: ignore[misc]
     @staticmethod
     def choose_options(message: Any, *_: object, **__: object) -> Any:
         return message.BpfOptions if message.get_attr("TCA_KIND") == "bpf" else message.hex
-
-
-class SocketsWanted(nlmsg):  # type: ignore[misc]
-    """A request for the sockets with these states and this local port (`struct inet_diag_req_v2`)."""
-
-    fields = (
-        ("family", "B"),
-        ("protocol", "B"),
-        ("extensions", "H"),
-        ("states", "I"),
-        ("port", ">H"),
-        ("__rest", "46x"),
-    )
-
-
-class Socket(nlmsg):  # type: ignore[misc]
-    """The beginning of `struct inet_diag_msg`.  `before` skips the fields up to the peer's address."""
-
-    fields = (("family", "B"), ("before", "23s"), ("peer", "16s"))
 
 
 def encode(kind: Any, attributes: Sequence[tuple[str, object]] = (), **fields: int) -> bytes:

@@ -1,7 +1,6 @@
 """Reads the kernel's routes, neighbors and TCP sockets, for the diagnosis of a node or of the user's machine.
 
-The readers raise OSError.  They may take a second, so call them in a thread.  Some need pyroute2,
-whose import is slow (`kernel_messages.py`), so only these functions import it.
+The readers raise OSError.  They may take a second, so call them in a thread.
 """
 
 from __future__ import annotations
@@ -51,10 +50,10 @@ _SOCKETS_OF_FAMILY: Final = 20
 """The request SOCK_DIAG_BY_FAMILY."""
 _WAITING: Final = 1 << 10 | 1 << 7
 """The bits of TCP_LISTEN, and of TCP_CLOSE, the state of a UDP socket that is not connected."""
-_SOCKET_REQUEST: Final = struct.Struct("=BB2xI48x")
-"""Family, protocol and states in `inet_diag_req_v2` (linux/inet_diag.h)."""
-_SOCKET_INODE: Final = struct.Struct("=68xI")
-"""The last field of `inet_diag_msg`.  The attributes follow."""
+_SOCKET_REQUEST: Final = struct.Struct("=BB2xI2s46x")
+"""Family, protocol, states and local port in `inet_diag_req_v2` (linux/inet_diag.h)."""
+_SOCKET: Final = struct.Struct("=24x16s28xI")
+"""The peer's address and the inode in `inet_diag_msg`.  The attributes follow."""
 _INET_DIAG_SKV6ONLY: Final = 11
 
 
@@ -127,26 +126,23 @@ def list_neighbours(states: int = _HAS_MAC) -> dict[str, str]:
 
 def list_half_open(port: int) -> set[IPv4Address | IPv6Address]:
     """Return the hosts whose SYN has arrived at a TCP port of this machine, but not their ACK."""
-    from crier.net.kernel_messages import Socket, SocketsWanted, dump, encode
-
     hosts = set()
     for family in _FAMILIES:
-        wanted = encode(
-            SocketsWanted, family=family, protocol=socket.IPPROTO_TCP, states=_SYN_RECEIVED, port=port
-        )
+        wanted = _SOCKET_REQUEST.pack(family, socket.IPPROTO_TCP, _SYN_RECEIVED, port.to_bytes(2))
         # `bool` as the filter keeps every entry.
-        for each in dump(SOCK_DIAG, _SOCKETS_OF_FAMILY, wanted, Socket, bool, MAX_ENTRIES):
-            hosts.add(_unmap(ip_address(each["peer"][:4] if family == socket.AF_INET else each["peer"])))
+        for message in read_table(SOCK_DIAG, _SOCKETS_OF_FAMILY, wanted, bool, MAX_ENTRIES):
+            peer, _ = _SOCKET.unpack_from(message.body)
+            hosts.add(_unmap(ip_address(peer[:4] if family == socket.AF_INET else peer)))
     return hosts
 
 
 def list_ipv6_only_sockets(protocol: int) -> set[int]:
     """Return the inodes of the listening sockets that have IPV6_V6ONLY, which /proc does not show."""
-    wanted = _SOCKET_REQUEST.pack(socket.AF_INET6, protocol, _WAITING)
+    wanted = _SOCKET_REQUEST.pack(socket.AF_INET6, protocol, _WAITING, bytes(2))
     return {
-        _SOCKET_INODE.unpack_from(message.body)[0]
+        _SOCKET.unpack_from(message.body)[1]
         for message in read_table(SOCK_DIAG, _SOCKETS_OF_FAMILY, wanted, bool, MAX_ENTRIES)
-        if (_INET_DIAG_SKV6ONLY, b"\x01") in attributes(message.body, _SOCKET_INODE.size)
+        if (_INET_DIAG_SKV6ONLY, b"\x01") in attributes(message.body, _SOCKET.size)
     }
 
 

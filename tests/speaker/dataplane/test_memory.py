@@ -6,7 +6,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pyroute2
 import pytest
 
 
@@ -48,7 +47,6 @@ subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 flags = "--node-name=a --pod-name=a --namespace=a --exclude-l2-file=excluded.yaml --state-dir=. --bpffs-dir=."
 chosen = settings.parse(flags.split(), {})
 leftovers.remove_all(Installation.of(chosen))
-assert "pyroute2" not in sys.modules  # as long as the node has no classic tc filter
 path_check.list_half_open_clients(7946)
 members = [MemberStatus("b", "127.0.0.1", 7946, "alive", reachable=True)]
 document = trio.run(lambda: host.document(chosen, members, ping=ping))
@@ -59,13 +57,10 @@ print(*sys.modules)
 
 @pytest.mark.netns
 def test_jobs_at_the_start_and_for_crier_doctor_leave_no_large_module(tmp_path: Path) -> None:
-    shim = tmp_path / "pyroute2"  # without the imports of its __init__.py, as in the image
-    shim.mkdir()
-    (shim / "__init__.py").write_text(f"__path__ = {list(pyroute2.__path__)!r}")
     (tmp_path / "excluded.yaml").write_text("announcedInterfacesToExclude: [^veth]")
     command = ["unshare", "--net", sys.executable, "-c", JOBS]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     loaded = set(done.stdout.split())
-    assert "pyroute2.netlink" in loaded  # its message classes are small; its sockets would import asyncio
-    assert not loaded & {"asyncio", "multiprocessing", "yaml", "memberlist", "cryptography"}
+    # pyroute2 stays out as long as the node has no classic tc filter.
+    assert not loaded & {"pyroute2", "asyncio", "multiprocessing", "yaml", "memberlist", "cryptography"}
