@@ -13,6 +13,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from typing import Final, NamedTuple
 
 from bgp_lite.host.netlink import attributes
+from crier.net.neighbors import FAILED, INCOMPLETE, NOARP, dump_neighbors
 from crier.net.netlink import ROUTING, SOCK_DIAG, read_table
 from crier.net.rtnetlink import (
     GETLINK,
@@ -34,14 +35,9 @@ RTPROT_CRIER: Final = 199
 _FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 _ALL_LINKS: Final = bytes(16)
 """An empty `struct ifinfomsg`."""
-# linux/neighbor.h, net/tcp_states.h
-_GETNEIGH, _NDA_DST, _NDA_LLADDR = 30, 1, 2
-_NEIGHBOR: Final = struct.Struct("=B7xH2x")
-"""The family and the state in `struct ndmsg`."""
-_HAS_MAC: Final = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
-"""The states of a neighbor with a MAC address: all but INCOMPLETE, FAILED and NOARP."""
-_UNRESOLVED: Final = 0x01 | 0x20
-"""INCOMPLETE and FAILED.  A dead neighbor alternates between both while packets are sent to it."""
+_HAS_MAC: Final = ~(INCOMPLETE | FAILED | NOARP)
+_UNRESOLVED: Final = INCOMPLETE | FAILED
+"""A dead neighbor alternates between both states while packets are sent to it."""
 _CILIUM_PROXY_TABLE: Final = 2005
 """Its default route leads to the node itself."""
 _SYN_RECEIVED: Final = 1 << 3
@@ -112,16 +108,8 @@ def list_bridges() -> list[str]:
 
 def list_neighbours(states: int = _HAS_MAC) -> dict[str, str]:
     """Return the MAC addresses that the kernel knows of hosts on this machine's networks, by IP address."""
-    macs = {}
-    for family in _FAMILIES:
-        for message in read_table(
-            ROUTING, _GETNEIGH, _NEIGHBOR.pack(family, 0), _has_family(family), MAX_ENTRIES
-        ):
-            _, state = _NEIGHBOR.unpack_from(message.body)
-            if state & states:
-                values = dict(attributes(message.body, _NEIGHBOR.size))
-                macs[str(ip_address(values[_NDA_DST]))] = values.get(_NDA_LLADDR, b"").hex(":")
-    return macs
+    neighbors = (each for family in _FAMILIES for each in dump_neighbors(family, most=MAX_ENTRIES))
+    return {str(ip_address(each.address)): each.mac.hex(":") for each in neighbors if each.state & states}
 
 
 def list_half_open(port: int) -> set[IPv4Address | IPv6Address]:

@@ -19,7 +19,7 @@ from pyroute2.netlink.rtnl.fibmsg import FR_ACT_GOTO, FR_ACT_NOP, FR_ACT_TO_TBL,
 from pyroute2.netlink.rtnl.ndmsg import ndmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
-from crier.net import netlink
+from crier.net import neighbors, netlink
 from crier.net.kernel_messages import dump, encode
 from crier.net.kernel_tables import RTPROT_CRIER as RTPROT_CRIER
 from crier.net.kernel_tables import dump_routes
@@ -29,7 +29,6 @@ RT_TABLE_MAIN: Final = 254
 MAX_ENTRIES: Final = 1000
 """Limit for the rules, and for the routes of one table, that are read."""
 RT_SCOPE_UNIVERSE, RT_SCOPE_LINK, RTN_UNICAST = 0, 253, 1
-NUD_REACHABLE, NUD_STALE, NUD_DELAY, NUD_PROBE, NUD_NOARP, NUD_PERMANENT = 0x02, 0x04, 0x08, 0x10, 0x40, 0x80
 NTF_USE: Final = 1
 IFLA_AF_SPEC, IFLA_INET_CONF, IPV4_DEVCONF_SRC_VMARK = 26, 1, 24
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
@@ -152,15 +151,13 @@ def resolve_neighbor(ifindex: int, address: IPv4Address | IPv6Address, *, accept
     Without `accept_stale`, only a recent reply counts.  A stale entry can stem from the neighbor's request.
     """
     family = _FAMILIES[address.version]
-    request = encode(ndmsg, [("NDA_IFINDEX", ifindex)], family=family)
-    entries = dump(ROUTING, rtnl.RTM_GETNEIGH, request, ndmsg, lambda body: address.packed in body)
-    state = next((each["state"] for each in entries if ip_address(each.get_attr("NDA_DST")) == address), 0)
-    if state & (NUD_REACHABLE | NUD_NOARP | NUD_PERMANENT):  # NTF_USE would make a static entry dynamic
+    state = next((each.state for each in neighbors.dump_neighbors(family, ifindex, address.packed)), 0)
+    if state & neighbors.CONFIRMED:  # NTF_USE would make a static entry dynamic
         return True
     # NTF_USE makes the kernel act as if it sent a packet there: it starts ARP or NDP, and does not wait.
     use = encode(ndmsg, [("NDA_DST", str(address))], family=family, ifindex=ifindex, flags=NTF_USE)
     netlink.change(rtnl.RTM_NEWNEIGH, NLM_F_CREATE, use)
-    return accept_stale and bool(state & (NUD_STALE | NUD_DELAY | NUD_PROBE))
+    return accept_stale and bool(state & neighbors.UNCONFIRMED)
 
 
 def has_src_valid_mark(interface: str) -> bool:
