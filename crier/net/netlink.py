@@ -2,7 +2,8 @@
 
 import errno
 import socket
-from collections.abc import Callable
+import struct
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from bgp_lite.host.netlink import (
@@ -46,10 +47,12 @@ __all__ = [
     "open_socket",
     "read_error",
     "read_table",
+    "write_ipv4_sysctls",
 ]
 
 ROUTING, SOCK_DIAG, NETFILTER = 0, 4, 12
 """Protocols of netlink sockets.  NETFILTER is for nftables and conntrack."""
+_SETLINK, _IFLA_AF_SPEC, _IFLA_INET_CONF = 19, 26, 1
 _SOL_NETLINK: Final = 270
 _STRICT_CHECK: Final = 12
 """The socket option NETLINK_GET_STRICT_CHK, without which the kernel ignores the filter of a dump."""
@@ -91,3 +94,13 @@ def change(request: int, flags: int, body: bytes) -> None:
     """
     with open_socket(ROUTING) as kernel:
         confirm(kernel, encode(request, flags | ACK, body))
+
+
+def write_ipv4_sysctls(interface: str, values: Mapping[int, int]) -> None:
+    """Set an interface's sysctls (IPV4_DEVCONF_...), although /proc/sys is read-only in a container."""
+    setting = b"".join(encode_attribute(number, struct.pack("=I", value)) for number, value in values.items())
+    # Nest the attributes, from the innermost to the outermost.
+    for kind in (_IFLA_INET_CONF, socket.AF_INET, _IFLA_AF_SPEC):
+        setting = encode_attribute(kind, setting)
+    ifinfomsg = struct.pack("=4xi8x", socket.if_nametoindex(interface))
+    change(_SETLINK, 0, ifinfomsg + setting)

@@ -8,7 +8,6 @@ OSError.  They wait for the kernel's RTNL lock, so call them in a thread.
 from __future__ import annotations
 
 import socket
-import struct
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from pathlib import Path
@@ -30,7 +29,7 @@ MAX_ENTRIES: Final = 1000
 """Limit for the rules, and for the routes of one table, that are read."""
 RT_SCOPE_UNIVERSE, RT_SCOPE_LINK, RTN_UNICAST = 0, 253, 1
 NTF_USE: Final = 1
-IFLA_AF_SPEC, IFLA_INET_CONF, IPV4_DEVCONF_SRC_VMARK = 26, 1, 24
+IPV4_DEVCONF_SRC_VMARK: Final = 24
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 EVERYTHING: Final = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
 
@@ -166,10 +165,4 @@ def has_src_valid_mark(interface: str) -> bool:
 
 
 def set_src_valid_mark(interface: str, *, on: bool) -> None:
-    """Set an interface's `src_valid_mark`.  This uses netlink, because /proc/sys is read-only in a pod."""
-    # Nest the value in four attributes, from the innermost to the outermost.
-    attribute = struct.pack("=I", on)
-    for kind in (IPV4_DEVCONF_SRC_VMARK, IFLA_INET_CONF, socket.AF_INET, IFLA_AF_SPEC):
-        attribute = netlink.encode_attribute(kind, attribute)
-    ifinfomsg = struct.pack("=4xi8x", socket.if_nametoindex(interface))
-    netlink.change(rtnl.RTM_SETLINK, 0, ifinfomsg + attribute)
+    netlink.write_ipv4_sysctls(interface, {IPV4_DEVCONF_SRC_VMARK: on})

@@ -45,8 +45,6 @@ _REPLACE, _CREATE = 0x100, 0x400
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_FLAGS = 1, 2, 6, 8
 _IFA_F_NODAD, _IFA_F_DEPRECATED, _IFA_F_PERMANENT = 0x02, 0x20, 0x80
 _SCOPE_HOST: Final = 254
-_IFLA_AF_SPEC: Final = 26
-_IFLA_INET_CONF: Final = 1
 _ARP_ANNOUNCE, _ARP_IGNORE = 18, 19
 
 _SYSCTLS: Final = Path("/proc/sys/net/ipv4/conf")
@@ -120,7 +118,7 @@ def silence_arp() -> list[str]:
     for interface in sorted({entry.name for entry in _SYSCTLS.iterdir()} - {"all", "default", "lo"}):
         with suppress(OSError):  # it has just been deleted
             if changes := _choose_arp_sysctls(general, _read_arp_sysctls(interface)):
-                _write_sysctls(interface, changes)
+                netlink.write_ipv4_sysctls(interface, changes)
                 changed.append(interface)
     return changed
 
@@ -140,16 +138,6 @@ def _choose_arp_sysctls(general: dict[int, int], own: dict[int, int]) -> dict[in
 def _read_arp_sysctls(interface: str) -> dict[int, int]:
     names = {_ARP_ANNOUNCE: "arp_announce", _ARP_IGNORE: "arp_ignore"}
     return {number: int((_SYSCTLS / interface / name).read_bytes()) for number, name in names.items()}
-
-
-def _write_sysctls(interface: str, values: dict[int, int]) -> None:
-    """Set IPv4 sysctls of an interface by netlink, because /proc/sys is read-only in a container."""
-    setting = b"".join(encode_attribute(number, _U32.pack(value)) for number, value in values.items())
-    # Nest the attributes, from the innermost to the outermost.
-    for kind in (_IFLA_INET_CONF, socket.AF_INET, _IFLA_AF_SPEC):
-        setting = encode_attribute(kind, setting)
-    link = _LINK.pack(socket.AF_UNSPEC, 0, socket.if_nametoindex(interface), 0, 0)
-    netlink.change(_SETLINK, 0, link + setting)
 
 
 def close_connections(address: Address) -> int:
