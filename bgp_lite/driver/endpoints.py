@@ -61,7 +61,7 @@ def local_addresses(stream: Connection) -> dict[Family, bytes]:
     return addresses.next_hops(local_address(stream), list_host_addresses())
 
 
-def list_host_addresses() -> list[addresses.Address]:
+def list_host_addresses() -> list[addresses.AddressSeen]:
     """Return this host's addresses, or [] if the kernel does not list them."""
     try:
         return addresses.addresses()
@@ -69,7 +69,7 @@ def list_host_addresses() -> list[addresses.Address]:
         return []
 
 
-def is_distant(stream: Connection, host_addresses: list[addresses.Address]) -> bool:
+def is_distant(stream: Connection, host_addresses: list[addresses.AddressSeen]) -> bool:
     """Return True if the router is not on one of this host's networks.  Only error texts use that."""
     router = ipaddress.ip_address(peer_address(stream).partition("%")[0])
     return bool(host_addresses) and not addresses.on_link(router, host_addresses)

@@ -405,6 +405,6 @@ def _describe_peer(config: PeerConfig, peer: str) -> str:
     return peer if config.interface is None else f"{peer} at {config.interface}"
 
 
-async def _read_host_addresses() -> list[addresses.Address]:
+async def _read_host_addresses() -> list[addresses.AddressSeen]:
     """Return this host's addresses.  The kernel's RTNL lock can delay that for seconds."""
     return await anyio.to_thread.run_sync(list_host_addresses, abandon_on_cancel=True)

@@ -43,7 +43,7 @@ def own_address(interface: str, target: IPv4Address | IPv6Address) -> IPv4Addres
         own,
         # `universal`: the scope is global.  `preferred`: not deprecated, temporary or tentative.
         key=lambda each: (
-            target in ip_network((each.ip, each.prefix_length), strict=False), each.universal, each.preferred,
+            target in ip_network((each.ip, each.prefix), strict=False), each.universal, each.preferred,
         ),
     )  # fmt: skip
     return best.ip

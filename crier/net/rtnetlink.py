@@ -11,11 +11,13 @@ import socket
 import struct
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
+from bgp_lite.host.addresses import ADDRESS_SIZES, IFADDRMSG
+from bgp_lite.host.addresses import AddressSeen as AddressSeen
+from bgp_lite.host.addresses import decode_address as decode_address
 from bgp_lite.host.netlink import (
     DONE,
     DUMP,
@@ -43,22 +45,15 @@ _RTA_DST, _RTA_SRC, _RTA_IIF, _RTA_OIF = 1, 2, 3, 4
 _RTA_GATEWAY, _RTA_MULTIPATH, _RTA_TABLE, _RTA_VIA = 5, 9, 15, 18
 
 _AF_UNSPEC: Final = 0
-_ADDRESS_SIZES: Final = {2: 4, 10: 16}
-"""Length of an address in bytes, for Linux's AF_INET and AF_INET6."""
 _IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_LINK, _IFLA_MASTER = 1, 3, 4, 5, 10
 _IFLA_LINKINFO, _IFLA_EXT_MASK, _IFLA_LINK_NETNSID = 18, 29, 37
 _IFLA_INFO_KIND, _IFLA_INFO_DATA = 1, 2
 _IFLA_VXLAN_LINK: Final = 3
 _SKIP_STATS: Final = 1 << 3
 """RTEXT_FILTER_SKIP_STATS."""
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_FLAGS = 1, 2, 6, 8
-_TSTAMP: Final = slice(12, 16)
-"""The field of `struct ifa_cacheinfo` with the time of the last update, in hundredths of a second."""
 
 # family, hardware type, index, flags, change
 _LINK: Final = struct.Struct("=BxHiII")
-# family, prefix length, flags, scope, index
-_ADDRESS: Final = struct.Struct("=BBBBI")
 # family, prefix lengths of destination and source, table, protocol, type
 _ROUTE: Final = struct.Struct("=BBBxBBxB4x")
 # length, index of the interface
@@ -93,22 +88,6 @@ class LinkGone(Struct, frozen=True):
     """An interface was deleted (RTM_DELLINK)."""
 
     index: int
-
-
-@dataclass(frozen=True, slots=True)
-class AddressSeen:
-    """An IPv4 or IPv6 address of an interface."""
-
-    index: int
-    address: bytes
-    flags: int
-    """Flags of the address (IFA_F_...)."""
-    prefix: int = 0
-    """Length of the subnet's prefix in bits."""
-    peer: bytes = field(default=b"", compare=False)
-    """On a point-to-point link, the address of the other end, whose subnet is connected; otherwise b""."""
-    updated_at: float = field(default=0.0, compare=False)
-    """When its lifetime was last set, in seconds since boot.  A renewed address still compares equal."""
 
 
 class AddressGone(Struct, frozen=True):
@@ -185,7 +164,7 @@ def encode_address_dump(sequence: int) -> bytes:
 
 def encode_address_filter(family: int, interface: int = 0) -> bytes:
     """Return the body of a `GETADDR` dump of one interface's addresses; 0 means all interfaces."""
-    return _ADDRESS.pack(family, 0, 0, 0, interface)
+    return IFADDRMSG.pack(family, 0, 0, 0, interface)
 
 
 def encode_route_filter(
@@ -264,32 +243,14 @@ def decode_link(kind: int, body: bytes) -> NetlinkMessage | None:
     )
 
 
-def decode_address(body: bytes) -> AddressSeen | None:
-    """Decode a message about an address; None if it is neither IPv4 nor IPv6.  Raises BadNetlink."""
-    family, prefix, flags, _scope, index = _ADDRESS.unpack_from(body)
-    if family not in _ADDRESS_SIZES:
-        return None
-    values = dict(attributes(body, _ADDRESS.size))
-    # On a point-to-point link IFA_ADDRESS is the other end, and IFA_LOCAL the node's own address.
-    address = values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS, b"")
-    peer = values.get(_IFA_ADDRESS, address)
-    if not len(address) == len(peer) == _ADDRESS_SIZES[family] or prefix > 8 * len(address):
-        raise BadNetlink(f"an address of {len(address)} bytes with {prefix} bits in family {family}")
-    # The header has only the lowest 8 flags, and this attribute all 32.
-    if all_flags := values.get(_IFA_FLAGS):
-        (flags,) = _U32.unpack(all_flags)
-    updated_at = _read_number(values.get(_IFA_CACHEINFO, b"")[_TSTAMP]) / 100
-    return AddressSeen(index, address, flags, prefix, b"" if peer == address else peer, updated_at)
-
-
 def decode_route(body: bytes) -> RouteEntry | None:
     """Decode a message about a route; None if it is neither IPv4 nor IPv6.  Raises BadNetlink."""
     if len(body) < _ROUTE.size:
         raise BadNetlink(f"a route of {len(body)} bytes")
     family, prefix, _source_prefix, table, protocol, kind = _ROUTE.unpack_from(body)
-    if family not in _ADDRESS_SIZES:
+    if family not in ADDRESS_SIZES:
         return None
-    values, size = dict(attributes(body, _ROUTE.size)), _ADDRESS_SIZES[family]
+    values, size = dict(attributes(body, _ROUTE.size)), ADDRESS_SIZES[family]
     destination = values.get(_RTA_DST, bytes(size))  # a default route has none
     if len(destination) != size or prefix > 8 * size:
         raise BadNetlink(f"a route to {len(destination)} bytes with {prefix} bits in family {family}")
@@ -313,7 +274,7 @@ def _decode_multipath(data: bytes) -> Iterator[Hop]:
 def _read_gateway(values: dict[int, bytes]) -> bytes:
     # RTA_VIA has a gateway of the other IP version, after two bytes for its family.
     gateway = values.get(_RTA_GATEWAY) or values.get(_RTA_VIA, b"")[2:]
-    if len(gateway) not in (0, *_ADDRESS_SIZES.values()):
+    if len(gateway) not in (0, *ADDRESS_SIZES.values()):
         raise BadNetlink(f"a gateway of {len(gateway)} bytes")
     return gateway
 

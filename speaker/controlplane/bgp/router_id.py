@@ -10,7 +10,7 @@ import socket
 import zlib
 from collections.abc import Iterable
 
-from bgp_lite.host.addresses import Address, addresses, source_address
+from bgp_lite.host.addresses import AddressSeen, addresses, source_address
 from crier.kube.model.bgppeer import BgpPeer
 
 
@@ -48,6 +48,6 @@ def router_id_from_name(node: str) -> str:
     return str(ipaddress.IPv4Address(checksum.to_bytes(4, "little")))
 
 
-def _first_ipv4_on(node_addresses: Iterable[Address], indices: set[int]) -> str:
+def _first_ipv4_on(node_addresses: Iterable[AddressSeen], indices: set[int]) -> str:
     """Return the first IPv4 address on the interfaces with these indexes; "" if they have none."""
     return next((str(own.ip) for own in node_addresses if own.index in indices and own.ip.version == 4), "")

@@ -11,25 +11,27 @@ import ipaddress
 from dataclasses import replace
 
 from bgp_lite.adj_rib_out import session_next_hops
-from bgp_lite.host.addresses import Address, Ip, addresses, next_hops
+from bgp_lite.host.addresses import AddressSeen, Ip, addresses, next_hops
 from bgp_lite.prefix import Family
 from bgp_lite.wire.messages import Capabilities
 
 IPV4, IPV6 = ipaddress.ip_address("10.9.0.2"), ipaddress.ip_address("fd09::2")
 LINK_LOCAL = ipaddress.ip_address("fe80::2")
+DEPRECATED, PERMANENT, LINK_SCOPE = 0x20, 0x80, 253
 
 
-def on_interface(ip: Ip, *, index: int = 2, preferred: bool = True) -> Address:
+def on_interface(ip: Ip, *, index: int = 2, preferred: bool = True) -> AddressSeen:
     """Return an address.  It is not `preferred` if temporary, deprecated, tentative or secondary."""
-    return Address(index, ip, 24, universal=not ip.is_link_local, preferred=preferred)
+    flags = PERMANENT if preferred else PERMANENT | DEPRECATED
+    return AddressSeen(index, ip.packed, flags, 24, scope=LINK_SCOPE if ip.is_link_local else 0)
 
 
 def test_the_kernel_lists_the_loopback_address() -> None:
     loopback = ipaddress.ip_address("127.0.0.1")
     (found,) = [each for each in addresses() if each.ip == loopback]
     # `universal` means global scope.
-    assert (found.index, found.prefix_length, found.universal, found.preferred) == (1, 8, False, True)
-    assert found.permanent
+    assert (found.index, found.prefix, found.universal, found.preferred) == (1, 8, False, True)
+    assert found.flags & PERMANENT
 
 
 def test_the_other_family_is_taken_from_the_same_interface() -> None:
@@ -48,7 +50,7 @@ def test_temporary_addresses_are_not_next_hops() -> None:
     assert next_hops(IPV4, [on_interface(IPV4), temporary, on_interface(IPV6)])[Family.IPV6] == IPV6.packed
     assert Family.IPV6 not in next_hops(IPV4, [on_interface(IPV4), temporary])
     # An address from a router advertisement (SLAAC) can expire, so a configured one is better.
-    advertised = replace(on_interface(ipaddress.ip_address("fd09::bbbb")), permanent=False)
+    advertised = replace(on_interface(ipaddress.ip_address("fd09::bbbb")), flags=0)
     assert next_hops(IPV4, [on_interface(IPV4), advertised, on_interface(IPV6)])[Family.IPV6] == IPV6.packed
     assert next_hops(IPV4, [on_interface(IPV4), advertised])[Family.IPV6] == advertised.ip.packed, (
         "better than none"
@@ -71,7 +73,7 @@ def test_a_deprecated_next_hop_stays_until_there_is_a_better_one() -> None:
         "the new one is still tentative"
     )
     assert (
-        next_hops(IPV4, [on_interface(IPV4), old, replace(new, preferred=True)], present)[Family.IPV6]
+        next_hops(IPV4, [on_interface(IPV4), old, on_interface(new.ip)], present)[Family.IPV6]
         == new.ip.packed
     )
     first = on_interface(ipaddress.ip_address("fd01::2"))

@@ -24,7 +24,7 @@ import trio
 import trio.testing
 
 from bgp_lite.driver.peer import Driver
-from bgp_lite.host.addresses import Address
+from bgp_lite.host.addresses import AddressSeen
 from bgp_lite.prefix import Family, Prefix, parse_prefix
 from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Attribute, Path
 from bgp_lite.wire.codec import KEEPALIVE, Framer, decode, encode
@@ -427,6 +427,6 @@ def test_the_router_id_is_the_address_of_the_session() -> None:
 
 
 def test_an_interface_without_ipv4_gives_the_router_id_of_the_node_name(monkeypatch):
-    only_ipv6 = Address(socket.if_nametoindex("lo"), ip_address("::1"), 128, universal=False, preferred=True)
+    only_ipv6 = AddressSeen(socket.if_nametoindex("lo"), ip_address("::1").packed, 0, 128, scope=254)  # host
     monkeypatch.setattr("speaker.controlplane.bgp.router_id.addresses", lambda: [only_ipv6])
     assert router_id(peer(address=None, interface="lo"), "a") == router_id_from_name("a")
