@@ -26,7 +26,7 @@ from allocator.leader.fence import Fence, FencedTransport
 from allocator.leader.rival_watch import RivalWatch
 from allocator.secrets.bgp_password_role import keep_bgp_password_role
 from allocator.settings import Settings
-from allocator.status.document import list_allocations, list_pools, list_refusals
+from allocator.status.document import list_refusals
 from allocator.status.metrics import registry
 from allocator.status.writer import ConfigStatusWriter
 from crier import __version__
@@ -92,18 +92,12 @@ class Term:
     def show_status(self, rivals: Sequence[str] = ()) -> Response:
         """Return the document `/status`.  `rivals`: the pods for whose end this controller waits."""
         controller, elector = self.controller, self.elector
-        table = controller.allocator.table
         document = ControllerDocument(
             version=__version__,
             synced=controller.synced,
             leading=self.is_leading(),
             leader=elector.candidate.holder if elector else self._settings.pod_name,
-            pools=list_pools(table),
-            services=list_allocations(controller),
-            # A Service that lacks only its second IP family is not listed.
-            pending=tuple(sorted(set(controller.allocator.pending) - table.assignments.keys())),
             refusals=list_refusals(controller),
-            problems=tuple(map(str, controller.config.problems)),
             waiting_for=tuple(rivals),
         )
         document = self._features.add_status(document) if self._features else document

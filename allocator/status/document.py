@@ -1,6 +1,6 @@
 """Builds the controller's reports from its allocation table.  Does no I/O.
 
-`writer.py` writes the pools' counters and errors to the API.  The lists are parts of the HTTP document
+`writer.py` writes the pools' counters and errors to the API.  The refusals are a part of the HTTP document
 `/status`, which the command `crier` reads.
 """
 
@@ -13,7 +13,7 @@ from allocator.addresses.table import AllocationTable, Usage
 from allocator.config.validation import ConfigFinding
 from allocator.controller import Controller
 from allocator.events import ServiceEvent
-from crier.inspect.speaker_documents import HinderedServices, PoolUsage, ServiceAllocation
+from crier.inspect.speaker_documents import HinderedServices
 from crier.kube.model.addresses import Network
 from crier.kube.model.errors import Problem
 from crier.kube.model.pool import Counters, Pool, PoolObject, ends_in_0_or_255
@@ -87,24 +87,4 @@ def list_refusals(controller: Controller) -> tuple[HinderedServices, ...]:
             services=tuple(event.service for event in found),
         )
         for why, found in refused.items()
-    )
-
-
-def list_pools(table: AllocationTable) -> tuple[PoolUsage, ...]:
-    counted = {name: count_pool_addresses(pool, table) for name, pool in sorted(table.pools.pools.items())}
-    return tuple(
-        PoolUsage(
-            name=name,
-            assigned=each.assigned_ipv4 + each.assigned_ipv6,
-            available=min(MAX_INT64, each.available_ipv4 + each.available_ipv6),
-        )
-        for name, each in counted.items()
-    )
-
-
-def list_allocations(controller: Controller) -> tuple[ServiceAllocation, ...]:
-    return tuple(
-        ServiceAllocation(key, tuple(map(str, assignment.addresses)), assignment.pool)
-        for key, assignment in sorted(controller.allocator.table.assignments.items())
-        if key in controller.services.objects
     )

@@ -157,9 +157,7 @@ class ControlPlane:
         )
         self.features = FeatureSet(context, self._failures)
         self.metrics.registry.list_optional = self.features.list_metrics
-        self.documents = Documents(
-            context, watches, bgp, planner, self.sender, self.features, self._kube_proxy
-        )
+        self.documents = Documents(context, watches, bgp, planner, self.features, self._kube_proxy)
         probes = Probes(
             settings.gossip_key_file, dataplane, watches, planner.config, bgp, lambda: planner.plan
         )

@@ -76,8 +76,6 @@ def test_the_process_allocates_serves_its_pages_and_stops_cleanly(api: Server) -
         running.until("service_written", service="default/web")
         document = json.loads(running.ask("/status"))
         assert document["synced"] is True  # it has read and reconciled all Services
-        assert document["pools"] == [{"name": "one", "assigned": 1, "available": 3}]
-        assert document["services"] == [{"name": "default/web", "addresses": ["192.0.2.0"], "pool": "one"}]
         metrics = running.ask("/metrics").decode().splitlines()
         assert 'metallb_allocator_addresses_in_use_total{pool="one"} 1' in metrics
         assert 'metallb_allocator_addresses_total{pool="one"} 4' in metrics

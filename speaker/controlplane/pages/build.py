@@ -289,7 +289,6 @@ class Snapshot:
             candidates=() if is_own else decision.candidates,
             objection=decision.objection.text if decision.objection else None,
             nodes={} if is_own else {name: why.text for name, why in sorted(decision.excluded.items())},
-            here=reason.text if (reason := decision.why_not_candidate(self._node)) else None,
             bgp=_describe_routes(routes.decisions.get(key) or RouteDecision(key)),
             shares={} if is_own and self._node not in owners else find_shares(self._find_weights(key)),
             # A hash replaces the list, so that `crier` can still compare the speakers' candidates.

@@ -23,7 +23,6 @@ from crier.election.reasons import ServedByNode
 from crier.inspect.speaker_documents import (
     Connection,
     ControlPlaneStatus,
-    DesiredStateStatus,
     KeepingStatus,
     Mistake,
     SpeakerDocument,
@@ -42,7 +41,6 @@ from speaker.controlplane.pages.build import Snapshot
 from speaker.controlplane.pages.ping_requests import PingRequests
 from speaker.controlplane.pages.service_check import find_vips_to_query, request_arp_checks, try_connections
 from speaker.controlplane.planner import Planner
-from speaker.controlplane.sender import StateSender
 
 MAX_MISTAKES: Final = 20
 
@@ -56,13 +54,12 @@ class Documents:
         watches: Watches,
         bgp: BgpController,
         planner: Planner,
-        sender: StateSender,
         features: FeatureSet,
         kube_proxy: KubeProxyWatch,
     ) -> None:
         self._settings, self._api, self._dataplane = context.settings, context.api, context.dataplane
         self._watches, self._bgp, self._send = watches, bgp, context.send
-        self._planner, self._sender, self._features, self._kube_proxy = planner, sender, features, kube_proxy
+        self._planner, self._features, self._kube_proxy = planner, features, kube_proxy
         self.pings = PingRequests(context.send)
         self._started_at = trio.current_time()
 
@@ -105,7 +102,6 @@ class Documents:
             kube_proxy=self._kube_proxy.status,
             # About keeping connections alive when a VIP moves.  `add_status` fills in the other fields.
             keeping=KeepingStatus(connections=connections),
-            desired_state=DesiredStateStatus(self._sender.generation),
             planned_moves=self._settings.planned_moves,
         )
         head = self._features.add_status(head)

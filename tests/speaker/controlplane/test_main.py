@@ -468,11 +468,10 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
         status, body = await speaker.fetch("/status")
         assert status == 200
         document = json.loads(body)
-        fields = "node version joined desired_state members vips unannounced time kube_proxy dataplane"
+        fields = "node version joined members vips unannounced time kube_proxy dataplane"
         assert document.keys() >= {*fields.split(), "controlplane", "bgp", "balancing", "keeping"}
         assert document["node"] == "iris1"
         assert document["joined"] is True
-        assert document["desired_state"] == {"generation": speaker.dataplane.desired_state.generation}
         assert document["members"][1] == {  # the fake leaves all fields from "unable" on unset
             "name": "iris2",
             "address": "192.0.2.9",  # as the fake data plane reports for all members
@@ -512,7 +511,7 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
         }
         assert document["controlplane"]["synced"] is True
         why = json.loads((await speaker.fetch("/why"))[1])
-        assert why["services"]["default/web"]["here"] is None  # no reason against this node
+        assert why["services"]["default/web"]["nodes"].get("iris1") is None  # no reason against this node
         assert (await speaker.fetch("/healthz")) == (200, b"ok")
 
 
