@@ -187,15 +187,6 @@ class AdjRibOut:
         self._end_of_rib_due = set(families)
         self._end_of_refresh_due.clear()
 
-    def drain(self) -> None:
-        """Add the community GRACEFUL_SHUTDOWN to all wanted routes, so that the peer prefers other paths.
-
-        Call this some time before the routes are withdrawn (RFC 8326).  `export` does the same without a
-        change of `wanted`.
-        """
-        for prefix, path in list(self.wanted.items()):
-            self.announce(prefix, self._last_resort(path))
-
     def export(self, form: Export) -> None:
         """Send all routes in another form.  This also applies to routes that are announced later."""
         if form is not self._export:

@@ -73,19 +73,6 @@ class Listener:
             self._set_key(config.peer, config.password)
         self._drivers[canonical(config.peer, config.scope)] = driver
 
-    def remove(self, driver: Driver) -> None:
-        config = driver.session.config
-        peer = canonical(config.peer, config.scope)
-        if self._drivers.pop(peer, None) is not None:
-            self._cancel_pending(peer)
-            if config.password is not None:
-                # An empty key removes the TCP MD5 key.
-                self._set_key(config.peer, b"")
-
-    def _cancel_pending(self, peer: str) -> None:
-        if (scope := self._pending.pop(peer, None)) is not None:
-            scope.cancel()
-
     def close(self) -> None:
         for sock in self._sockets:
             with suppress(anyio.NoEventLoopError):
@@ -123,7 +110,8 @@ class Listener:
             if driver is None:
                 accepted.close()
                 continue
-            self._cancel_pending(peer)
+            if (older := self._pending.get(peer)) is not None:
+                older.cancel()
             self._pending[peer] = anyio.CancelScope()
             tasks.start_soon(self._handle, driver, self._pending[peer], Connection(accepted))
 

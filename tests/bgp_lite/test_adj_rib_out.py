@@ -17,7 +17,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from bgp_lite.adj_rib_out import AdjRibOut, SessionEncoding
+from bgp_lite.adj_rib_out import AdjRibOut, Export, SessionEncoding
 from bgp_lite.prefix import Family, Prefix, parse_prefix
 from bgp_lite.wire.attributes import AsNumbers, Attribute, Path
 from bgp_lite.wire.codec import MAX_MESSAGE, Framer, decode
@@ -270,7 +270,7 @@ def test_draining_asks_the_peer_to_prefer_other_paths() -> None:
     rib.session_up([])
     rib.announce(parse_prefix("203.0.113.9"), Path(communities=(7,), local_pref=150))
     list(rib.messages(encoding(internal=True)))
-    rib.drain()
+    rib.export(Export.LAST_RESORT)
     (update,) = [decode_update(message) for message in rib.messages(encoding(internal=True))]
     values = {attribute.type: attribute.value for attribute in update.attributes}
     assert values[Attribute.COMMUNITIES].hex() == "00000007ffff0000"

@@ -32,7 +32,7 @@ from bgp_lite import (
     parse_community,
     parse_prefix,
 )
-from bgp_lite.adj_rib_out import AdjRibOut, SessionEncoding
+from bgp_lite.adj_rib_out import AdjRibOut, Export, SessionEncoding
 from bgp_lite.bfd.driver import Driver as BfdDriver
 from bgp_lite.bfd.driver import Peer
 from bgp_lite.bfd.session import Profile
@@ -163,11 +163,11 @@ def test_lists_and_sets_are_accepted_for_tuples() -> None:
 def test_the_longest_path_fits_into_a_message() -> None:
     table = AdjRibOut()
     table.session_up([])  # no families, so no End-of-RIB follows the UPDATE
-    # Nearly the largest attributes that are allowed.  `drain` adds the community GRACEFUL_SHUTDOWN, and a
+    # Nearly the largest attributes that are allowed.  `export` adds the community GRACEFUL_SHUTDOWN, and a
     # router with 2-octet AS numbers gets the AS path twice.
     path = Path(MANY, tuple((1, 2, n) for n in range(150)), prepend=190, next_hop=HOP_6 * 2)
     table.announce(PREFIX_6, path)
-    table.drain()
+    table.export(Export.LAST_RESORT)
     old_router = AsNumbers(2**31, 65000, four_octet_as=False)  # our AS, and that of the router
     # `{}`: the session needs no next hops, because the path has one (global and link-local, 32 bytes).
     (update,) = table.messages(SessionEncoding(old_router, {}, frozenset(Family)))

@@ -165,7 +165,6 @@ async def test_unknown_peers_are_disconnected_and_invalid_messages_answered() ->
                 raw.bind(("127.0.0.2", 0))
                 raw.connect(("127.0.0.1", port))
                 assert await Connection(raw).receive(1) == b""
-        listener.remove(driver)
         tasks.cancel_scope.cancel()
 
 
