@@ -26,19 +26,15 @@ _STEP: Final = 4096
 """Bytes that are read in one step."""
 
 
-def compress(data: bytes) -> bytes:
-    """Compress the data.  The result can be up to 50 % longer than the data."""
-    return finish(compress_in_steps(data))
-
-
 def compress_in_steps(data: bytes) -> Steps[bytes]:
+    """Compress the data.  The result can be up to 50 % longer than the data."""
     return (yield from _pack((yield from _codes(data))))
 
 
 def compress_below(size: int, data: bytes) -> bytes | None:
     """Compress the data.  Return None if the result would have `size` bytes or more.
 
-    This is faster than `compress` if the result is None.
+    This is faster than `compress_in_steps` if the result is None.
     """
     codes = finish(_codes(data))
     bits = sum((stop - start) * width for start, stop, width in _runs(len(codes)))

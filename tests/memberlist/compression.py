@@ -1,6 +1,6 @@
 """Compresses and decompresses at once.  The library does that in steps, so that other tasks can run."""
 
-from memberlist.wire.lzw import decompress_in_steps
+from memberlist.wire.lzw import compress_in_steps, decompress_in_steps
 from memberlist.wire.packet import deflate_in_steps
 from memberlist.wire.steps import finish
 
@@ -12,3 +12,7 @@ def deflate(data: bytes) -> bytes:
 
 def decompress(data: bytes, limit: int) -> bytes:
     return finish(decompress_in_steps(data, limit))
+
+
+def compress(data: bytes) -> bytes:
+    return finish(compress_in_steps(data))

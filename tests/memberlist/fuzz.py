@@ -21,12 +21,12 @@ from typing import Any, Final
 
 from memberlist.cli import pcap
 from memberlist.errors import DecodeError
-from memberlist.wire import codec, lzw
+from memberlist.wire import codec
 from memberlist.wire.gomsgpack import StructCodec, measure
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.packet import Wire
 from memberlist.wire.stream import Reader
-from tests.memberlist.compression import decompress, deflate
+from tests.memberlist.compression import compress, decompress, deflate
 from tests.memberlist.wire.samples import encode_plain
 from tests.tools.fuzzing import Fuzzer, Target
 
@@ -63,7 +63,7 @@ def one_object(data: bytes) -> Hashable:
 
 def lzw_text(data: bytes) -> Hashable:
     text = decompress(data, 1 << 16)
-    assert decompress(lzw.compress(text), 1 << 16) == text
+    assert decompress(compress(text), 1 << 16) == text
     return len(text).bit_length()
 
 

@@ -22,6 +22,7 @@ from tests.e2e.interop.cluster import MESSAGE_SECONDS, PORT, WIRES, Cluster, Wir
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer
 from tests.e2e.interop.stage import Programs, in_parallel
+from tests.memberlist.wire import samples
 
 STATE: Final = bytes(range(256)) * 2
 """Application state of 512 bytes.  The two versions of go-msgpack encode this length differently."""
@@ -84,7 +85,7 @@ async def answer_all(
             if message is not None:
                 await received.send(message)
             if isinstance(message, PushPull):
-                answer = stream.encode(state, wrapping, dialling=False, nonce=os.urandom(NONCE_SIZE))
+                answer = samples.encode(state, wrapping, dialling=False, nonce=os.urandom(NONCE_SIZE))
                 await connection.send_all(answer)
 
 
@@ -94,7 +95,7 @@ async def ask(
     """Send one message.  Return the answer, or None if the connection closes without one."""
     with trio.fail_after(MESSAGE_SECONDS):
         async with await trio.open_tcp_stream(peer.host, peer.port) as connection:
-            data = stream.encode(message, wrapping, dialling=True, nonce=os.urandom(NONCE_SIZE))
+            data = samples.encode(message, wrapping, dialling=True, nonce=os.urandom(NONCE_SIZE))
             await connection.send_all(data)
             return await receive(connection, read or wrapping, accepted=False)
 
@@ -112,7 +113,7 @@ async def receive(
             # The nonce follows the label, the message type and length (5 bytes), and the version (1 byte).
             start = (len(wrapping.label_header) if accepted else 0) + 5 + 1
             nonce = data[start : start + NONCE_SIZE]
-            assert stream.encode(message, wrapping, dialling=accepted, nonce=nonce).hex() == data.hex()
+            assert samples.encode(message, wrapping, dialling=accepted, nonce=nonce).hex() == data.hex()
             return message
     assert data == b""
     return None

@@ -21,10 +21,11 @@ from memberlist.__main__ import main
 from memberlist.cli.describe import describe, render
 from memberlist.cli.options import from_text
 from memberlist.errors import ConfigError
-from memberlist.wire import codec, stream
+from memberlist.wire import codec
 from memberlist.wire.keyring import Keyring, metallb_key
 from memberlist.wire.messages import Ack, Alive, Nack, Ping, PushNodeState, PushPull, User
 from memberlist.wire.packet import Wire
+from tests.memberlist.wire import samples
 from tests.memberlist.wire.samples import NACK, NONCE
 from tests.memberlist.wire.vectors import PACKETS, STREAMS, Vector, inner_messages, name_of
 
@@ -164,7 +165,7 @@ def test_the_secret_file_of_metallb_decrypts_packets_and_streams(cli: Cli, tmp_p
         "layers": ["encrypt", "crc"],
         "messages": [{"type": "ackResp", "Payload": None, "SeqNo": 1}],
     }
-    sent = stream.encode(User(b"hi"), wire, dialling=True, nonce=NONCE).hex()
+    sent = samples.encode(User(b"hi"), wire, dialling=True, nonce=NONCE).hex()
     (result,) = cli.json("--stream", "--secret-file", str(secret), "--metallb-key", stdin=sent)
     assert result["messages"] == [{"type": "user", "header": {"UserMsgLen": 2}, "payload": "6869"}]
 
@@ -219,7 +220,7 @@ def test_ciphertext_is_not_shown_as_a_ping(cli: Cli) -> None:
 
 
 def test_an_incomplete_stream_is_an_error(cli: Cli) -> None:
-    sent = stream.encode(Ack(1), Wire(), dialling=True, nonce=b"").hex()
+    sent = samples.encode(Ack(1), Wire(), dialling=True, nonce=b"").hex()
     assert cli.json("--stream", stdin=sent[:-2]) == [{"error": "cut off: the message is not whole"}]
 
 

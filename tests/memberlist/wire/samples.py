@@ -8,6 +8,7 @@ from memberlist.wire import codec, stream
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.messages import Nack, StreamMessage
 from memberlist.wire.packet import Wire
+from memberlist.wire.steps import finish
 
 NONCE = bytes(range(12))
 NACK = codec.encode(Nack(8))
@@ -17,9 +18,14 @@ def make_keyring(size: int = 16) -> Keyring:
     return Keyring([bytes(range(size))])
 
 
+def encode(message: StreamMessage, wire: Wire, *, dialling: bool, nonce: bytes, form: int = 0) -> bytes:
+    """Encode a message for TCP without a pause."""
+    return finish(stream.encode_in_steps(message, wire, dialling=dialling, nonce=nonce, form=form))
+
+
 def encode_plain(message: StreamMessage) -> bytes:
     """Encode a message for TCP without label, encryption and compression."""
-    return stream.encode(message, Wire(compress=False), dialling=False, nonce=b"")
+    return encode(message, Wire(compress=False), dialling=False, nonce=b"")
 
 
 LABELS = st.sampled_from(["", "blue", "x" * 255, "é", "\udcff"])

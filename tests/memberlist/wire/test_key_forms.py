@@ -27,6 +27,7 @@ from memberlist.wire.messages import PushNodeState, PushPull
 from memberlist.wire.packet import Wire
 from memberlist.wire.peer_forms import ALL, FIRST, FORM_CHANGE_GRACE_PERIOD, MAX_PEERS, SHORT, PeerForms
 from tests.memberlist.local_members import address_of, config, member_names
+from tests.memberlist.wire import samples
 from tests.tools.waiting import PATIENCE, until
 
 SECRET = b"K6Yl0q5mWb2s1l9RkQ3u7A"  # as MetalLB generates it: 22 characters of base64
@@ -42,7 +43,7 @@ def test_a_ring_reads_and_writes_each_form() -> None:
     for form, key in enumerate((KEY_0_16_1, KEY_0_16_2, KEY_0_13)):
         theirs = Keyring([key])
         assert ring.open(theirs.encrypt(b"text", aad=b"", nonce=NONCE), aad=b"") == (b"text", form)
-        assert theirs.decrypt(ring.encrypt(b"text", aad=b"", nonce=NONCE, form=form), aad=b"") == b"text"
+        assert theirs.open(ring.encrypt(b"text", aad=b"", nonce=NONCE, form=form), aad=b"")[0] == b"text"
 
 
 def test_the_start_of_a_passphrase_is_no_key() -> None:
@@ -50,7 +51,7 @@ def test_the_start_of_a_passphrase_is_no_key() -> None:
     passphrase = b"metallb-secret-for-7Qx2mKp9LwZr4TnB"
     payload = Keyring([passphrase[:16]]).encrypt(b"text", aad=b"", nonce=NONCE)
     with pytest.raises(DecodeError, match="no installed keys"):
-        Keyring.metallb(passphrase).decrypt(payload, aad=b"")
+        Keyring.metallb(passphrase).open(payload, aad=b"")
 
 
 def test_all_forms_of_a_key_come_and_go_together() -> None:
@@ -59,11 +60,11 @@ def test_all_forms_of_a_key_come_and_go_together() -> None:
     ring.add(metallb_key(SECRET))
     ring.use(KEY_0_16_1)  # the primary key; a ring knows a key by its form 0
     assert (len(ring), ring.forms) == (2, 3)  # two keys, of which the primary has three forms
-    assert Keyring([KEY_0_16_2]).decrypt(ring.encrypt(b"a", aad=b"", nonce=NONCE, form=1), aad=b"") == b"a"
-    assert ring.decrypt(payload, aad=b"") == b"text"
+    assert Keyring([KEY_0_16_2]).open(ring.encrypt(b"a", aad=b"", nonce=NONCE, form=1), aad=b"")[0] == b"a"
+    assert ring.open(payload, aad=b"")[0] == b"text"
     ring.remove(bytes(metallb_key(b"old")))
     with pytest.raises(DecodeError, match="no installed keys"):
-        ring.decrypt(payload, aad=b"")
+        ring.open(payload, aad=b"")
 
 
 def test_a_large_message_in_the_second_form_is_read() -> None:
@@ -72,7 +73,7 @@ def test_a_large_message_in_the_second_form_is_read() -> None:
     nodes = tuple(PushNodeState(f"node{n}", bytes(4), 7946, None, n, 0, b"\1\5\2\0\0\0") for n in range(2000))
     message = PushPull(join=True, nodes=nodes)
     theirs = Wire(Keyring([KEY_0_16_2]), compress=False)
-    data = stream.encode(message, theirs, dialling=True, nonce=NONCE)  # as the TCP client sends it
+    data = samples.encode(message, theirs, dialling=True, nonce=NONCE)  # as the TCP client sends it
     assert len(data) > stream.MAX_UNCHECKED
     reader = stream.Reader(Wire(Keyring.metallb(SECRET)), accepted=True)  # the TCP server
     assert reader.feed(data) == message

@@ -68,11 +68,11 @@ def test_any_key_of_the_ring_decrypts_and_a_removed_one_does_not() -> None:
     ring = Keyring([K16, K24, K32])
     payload = ring.encrypt(b"text", aad=b"", nonce=NONCE)
     ring.use(K32)
-    assert ring.decrypt(payload, aad=b"") == b"text"
-    assert Keyring([K16]).decrypt(payload, aad=b"") == b"text"
+    assert ring.open(payload, aad=b"")[0] == b"text"
+    assert Keyring([K16]).open(payload, aad=b"")[0] == b"text"
     ring.remove(K16)
     with pytest.raises(DecodeError, match="no installed keys"):
-        ring.decrypt(payload, aad=b"")
+        ring.open(payload, aad=b"")
 
 
 KEYS = st.sampled_from([K16, K24, K32])
@@ -88,17 +88,17 @@ KEYS = st.sampled_from([K16, K24, K32])
 def test_decrypt_reverses_encrypt(text: bytes, key: bytes, aad: bytes, nonce: bytes, version: int) -> None:
     ring = Keyring([key])
     payload = ring.encrypt(text, aad=aad, nonce=nonce, version=version)
-    assert ring.decrypt(payload, aad=aad) == text
+    assert ring.open(payload, aad=aad)[0] == text
     assert len(payload) == len(text) + (29 if version else 29 + 16 - len(text) % 16)
     assert len(payload) <= len(text) + OVERHEAD[version]  # the most that a version adds
     with pytest.raises(DecodeError):
-        ring.decrypt(payload, aad=aad + b"x")
+        ring.open(payload, aad=aad + b"x")
 
 
 @given(st.binary(max_size=100))
 def test_random_bytes_are_refused(data: bytes) -> None:
     with pytest.raises(DecodeError):
-        Keyring([K16, K32]).decrypt(data, aad=b"")
+        Keyring([K16, K32]).open(data, aad=b"")
 
 
 def test_one_flipped_bit_is_noticed() -> None:
@@ -107,7 +107,7 @@ def test_one_flipped_bit_is_noticed() -> None:
     for position in range(1, len(payload)):  # the version byte is not authenticated, as in Go
         damaged = payload[:position] + bytes((payload[position] ^ 1,)) + payload[position + 1 :]
         with pytest.raises(DecodeError):
-            ring.decrypt(damaged, aad=b"")
+            ring.open(damaged, aad=b"")
 
 
 def test_padding_that_is_longer_than_the_text_is_refused() -> None:
@@ -119,9 +119,9 @@ def test_padding_that_is_longer_than_the_text_is_refused() -> None:
         payload = b"\x00" + ring.encrypt(text, aad=b"", nonce=NONCE)[1:]
         if last > 32:
             with pytest.raises(DecodeError, match="padding"):
-                ring.decrypt(payload, aad=b"")
+                ring.open(payload, aad=b"")
         else:
-            assert ring.decrypt(payload, aad=b"") == text[: 32 - last]
+            assert ring.open(payload, aad=b"")[0] == text[: 32 - last]
 
 
 DATA = Path(__file__).parents[1] / "data" / "memberlist_formulas_and_tolerance.json"
@@ -132,7 +132,7 @@ ROWS = [row for row in json.loads(DATA.read_text())["decoder_tolerance"] if row[
 def test_payloads_that_go_refuses_are_refused(row: dict[str, str]) -> None:
     assert row["go_msgpack_0.5.5"].startswith("ERR")
     with pytest.raises(DecodeError):
-        Keyring([K16]).decrypt(bytes.fromhex(row["hex"]), aad=b"")
+        Keyring([K16]).open(bytes.fromhex(row["hex"]), aad=b"")
 
 
 def test_a_nonce_of_another_size_is_refused() -> None:

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from memberlist.errors import DecodeError
 from memberlist.wire import lzw
-from tests.memberlist.compression import decompress
+from tests.memberlist.compression import compress, decompress
 from tests.memberlist.wire.lzw_codes import pack
 
 LIMIT = 1 << 22  # the most bytes that `decompress` may return
@@ -68,12 +68,12 @@ TEXTS = st.binary(max_size=2000) | st.builds(
 
 @given(TEXTS)
 def test_decompress_reverses_compress(text: bytes) -> None:
-    assert decompress(lzw.compress(text), LIMIT) == text
+    assert decompress(compress(text), LIMIT) == text
 
 
 @given(TEXTS)
 def test_the_codes_equal_those_of_a_simple_implementation(text: bytes) -> None:
-    assert lzw.compress(text) == pack(codes_of(text))
+    assert compress(text) == pack(codes_of(text))
 
 
 # Without a repeated pair of bytes, each byte is a code of its own.  These sizes end near each change of the
@@ -85,7 +85,7 @@ EDGES = [edge + offset for edge in (254, 766, 1790, 3837, 3838 + 254) for offset
 def test_the_end_may_fall_anywhere(size: int) -> None:
     all_pairs_differ = b"".join(bytes((n & 255, (n * 7 + n // 256 * 3 + 1) & 255)) for n in range(size))
     for text in (all_pairs_differ[:size], noise(size, size), bytes(size)):
-        deflated = lzw.compress(text)
+        deflated = compress(text)
         assert deflated == pack(codes_of(text))
         assert decompress(deflated, LIMIT) == text
         assert lzw.compress_below(len(deflated) + 1, text) == deflated
@@ -94,16 +94,16 @@ def test_the_end_may_fall_anywhere(size: int) -> None:
 
 def test_long_runs_of_one_byte_are_restored() -> None:
     for size in (1, 2, 3, 1000, 200_000):
-        assert decompress(lzw.compress(bytes(size)), LIMIT) == bytes(size)
+        assert decompress(compress(bytes(size)), LIMIT) == bytes(size)
 
 
 def test_empty_data_is_a_clear_code_and_an_end_code() -> None:
-    assert lzw.compress(b"") == bytes.fromhex("000302")
+    assert compress(b"") == bytes.fromhex("000302")
     assert decompress(bytes.fromhex("000302"), LIMIT) == b""
 
 
 def test_bytes_after_the_end_are_ignored() -> None:
-    assert decompress(lzw.compress(b"hello") + b"more", LIMIT) == b"hello"
+    assert decompress(compress(b"hello") + b"more", LIMIT) == b"hello"
 
 
 def test_clear_codes_at_the_start_are_optional() -> None:
@@ -129,7 +129,7 @@ def test_a_full_table_without_a_clear_stays_as_it_is() -> None:
     [
         b"",
         b"\x00",
-        lzw.compress(b"hello")[:-1],  # the end code is cut
+        compress(b"hello")[:-1],  # the end code is cut
         pack([(256, 9), (258, 9), (257, 9)]),  # an undefined code
         pack([(256, 9), (97, 9), (300, 9), (257, 9)]),  # beyond the next entry, 258
         pack([(97, 9), (98, 9), (256, 9), (258, 9), (257, 9)]),  # defined, but before the clear
@@ -141,7 +141,7 @@ def test_invalid_streams_are_refused(data: bytes) -> None:
 
 
 def test_decompression_stops_at_the_limit() -> None:
-    bomb = lzw.compress(bytes(1_000_000))
+    bomb = compress(bytes(1_000_000))
     assert len(bomb) < 2500
     assert len(decompress(bomb, 1_000_000)) == 1_000_000
     with pytest.raises(DecodeError, match="more than 999999"):

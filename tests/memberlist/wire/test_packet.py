@@ -23,11 +23,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from memberlist.errors import ConfigError, DecodeError
-from memberlist.wire import codec, lzw, packet
+from memberlist.wire import codec, packet
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.messages import Ack, Nack, PacketMessage, User
 from memberlist.wire.packet import MAX_COMMANDS, MAX_DEPTH, MAX_INFLATED, MAX_PARTS, Wire
-from tests.memberlist.compression import deflate
+from tests.memberlist.compression import compress, deflate
 from tests.memberlist.messages import PACKET_MESSAGES
 from tests.memberlist.wire.samples import ENCRYPTION_STEPS, NACK, NONCE, WIRES, make_keyring
 
@@ -286,7 +286,7 @@ def test_layers_may_be_nested() -> None:
 def test_compression_that_go_refuses_is_refused(name: str) -> None:
     (row,) = (row for row in TABLE if row["name"] == name)
     assert row["go_msgpack_v2.1.1"].startswith("ERR")
-    good = lzw.compress(NACK)
+    good = compress(NACK)
     # The arguments: the algorithm (only 0, LZW, exists), and the data.
     wrong = codec.Compressed(1, good) if "algo" in name else codec.Compressed(0, good[:-1])
     with pytest.raises(DecodeError, match=r"^(compress: )?(algorithm 1|LZW)"):

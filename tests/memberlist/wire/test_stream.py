@@ -25,15 +25,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from memberlist.errors import DecodeError
-from memberlist.wire import codec, lzw
+from memberlist.wire import codec
 from memberlist.wire.gomsgpack import MAX_BODY, MAX_ELEMENTS
 from memberlist.wire.messages import Ack, Error, Ping, PushNodeState, PushPull, StreamMessage, User
 from memberlist.wire.packet import Wire
-from memberlist.wire.stream import MAX_ENCRYPTED, MAX_TEXT, Reader, Refused, encode
-from tests.memberlist.compression import decompress, deflate
+from memberlist.wire.stream import MAX_ENCRYPTED, MAX_TEXT, Reader, Refused
+from tests.memberlist.compression import compress, decompress, deflate
 from tests.memberlist.messages import STREAM_MESSAGES
 from tests.memberlist.wire.lzw_codes import pack as pack_codes
-from tests.memberlist.wire.samples import ENCRYPTION_STEPS, NONCE, WIRES, encode_plain, make_keyring
+from tests.memberlist.wire.samples import ENCRYPTION_STEPS, NONCE, WIRES, encode, encode_plain, make_keyring
 
 PLAIN = Wire(compress=False)  # the default is to compress
 # The first byte of a message, and of each layer around it.  A push/pull carries a member list.
@@ -366,7 +366,7 @@ def test_user_messages_errors_and_pings_have_the_format_of_go() -> None:
     assert read(ERROR + packed(Error="too bad")) == Error("too bad")
     ping = Ping(8, "node-b", bytes((127, 0, 0, 11)), 17100, "node-a")
     assert read(encode_plain(ping)) == ping
-    assert decompress(lzw.compress(user), 100) == user
+    assert decompress(compress(user), 100) == user
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,7 @@ from memberlist.wire.gomsgpack import StructCodec
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.packet import Wire
 from tests.memberlist.compression import deflate
+from tests.memberlist.wire import samples
 from tests.memberlist.wire.samples import encode_plain
 from tests.memberlist.wire.vectors import PACKETS, STREAMS, VECTORS, Vector, inner_messages, name_of
 
@@ -76,7 +77,7 @@ def test_tcp_streams_are_decoded_and_encoded_as_recorded(vector: Vector) -> None
     version, nonce = (data[at + 5], data[at + 6 : at + 18]) if "key" in vector else (1, b"")
     same = wire_of(vector, compress="compress" in reader.layers, encryption_version=version)
     assert vector["python_reencode_identical"]
-    assert stream.encode(message, same, dialling=dialling, nonce=nonce) == data
+    assert samples.encode(message, same, dialling=dialling, nonce=nonce) == data
 
 
 HEADERS: dict[str, StructCodec[Any]] = {
@@ -141,6 +142,6 @@ def test_encrypted_payloads_are_decoded_and_encoded_as_recorded(vector: Vector) 
     keys = keyring_of(vector)
     assert keys is not None
     plain, aad = bytes.fromhex(vector["decoded"]["plain"]), bytes.fromhex(vector["decoded"]["aad"])
-    assert keys.decrypt(data, aad=aad) == plain
+    assert keys.open(data, aad=aad)[0] == plain
     nonce, version = bytes.fromhex(vector["decoded"]["nonce"]), vector["decoded"]["vsn"]
     assert keys.encrypt(plain, aad=aad, nonce=nonce, version=version) == data

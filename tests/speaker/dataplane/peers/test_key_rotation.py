@@ -40,7 +40,7 @@ def test_a_new_key_is_accepted_at_once_and_used_later_and_the_old_one_is_removed
 
 def send(sender: Keyring, receiver: Keyring) -> None:
     """Pass a packet on.  Raises DecodeError if the receiver lacks the key."""
-    assert receiver.decrypt(sender.encrypt(b"ping", aad=b"", nonce=bytes(12)), aad=b"") == b"ping"
+    assert receiver.open(sender.encrypt(b"ping", aad=b"", nonce=bytes(12)), aad=b"")[0] == b"ping"
 
 
 def test_a_node_that_has_missed_the_rotation_uses_the_new_key_as_soon_as_it_hears_it() -> None:
