@@ -40,7 +40,7 @@ _ATTRIBUTE_HEADER: Final = 4
 _SOURCE_OFFSET: Final = 3 * _ATTRIBUTE_HEADER
 """From the start of a tuple's attribute to its source address, which is nested three deep."""
 _STATE_OFFSET: Final = 2 * _ATTRIBUTE_HEADER
-"""From the start of CTA_PROTOINFO's value to the TCP or SCTP state, which is nested two deep."""
+"""From the start of CTA_PROTOINFO's value to the TCP state, which is nested two deep."""
 _TUPLE_LAYOUTS: Final = {4: struct.Struct("!8x4s4x4s8xB7xH6xH"), 6: struct.Struct("!8x16s4x16s8xB7xH6xH")}
 """The fields of a `FlowTuple`, between the headers of their attributes."""
 _RECEIVE_TIMEOUT: Final = 5.0
@@ -92,8 +92,6 @@ class Entry(NamedTuple):
     """The original tuple as the kernel has encoded it, for `EntryKey`."""
     zone: bytes
     """The encoded conntrack zone; b"" for the default zone."""
-    sctp_state: int = 0
-    """A value of the kernel's `enum sctp_conntrack`; 0 for other protocols."""
 
 
 class EntryKey(NamedTuple):
@@ -122,7 +120,6 @@ def decode(body: bytes, version: int) -> Entry | None:
         info[_STATE_OFFSET] if info and first.protocol == socket.IPPROTO_TCP else 0,
         original,
         attributes.get(_CTA_ZONE, b""),
-        info[_STATE_OFFSET] if info and first.protocol == socket.IPPROTO_SCTP else 0,
     )
 
 

@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import ipaddress
 import random
-import time
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
 import trio
-from msgspec import Struct, field
+from msgspec import Struct
 
 from bgp_lite.bfd.driver import Driver, Peer, Running
 from bgp_lite.bfd.packet import Diagnostic, State
@@ -63,7 +62,6 @@ class _Session(Struct, eq=False):
     """The reason why the session could not be started."""
     why: str = _DIAGNOSTICS[Diagnostic.NONE]
     """The diagnostic code of the last change of state, as text."""
-    since: float = field(default_factory=time.time)
     ups: int = 0
     downs: int = 0
 
@@ -151,7 +149,6 @@ class Sessions:
         self._changed()
 
     def _on_change(self, session: _Session, change: Changed) -> None:
-        session.since = time.time()
         session.why = _DIAGNOSTICS[change.diagnostic]
         if change.new is State.UP:
             session.ups += 1
@@ -217,7 +214,6 @@ def _state(session: _Session) -> BfdStatus:
         multihop=session.peer.multihop,
         state=_STATES[running.session.state] if running is not None else "Down",
         diagnostic=session.why,
-        since=session.since,
         ups=session.ups,
         downs=session.downs,
         sent=running.sent if running is not None else 0,

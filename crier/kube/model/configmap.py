@@ -1,4 +1,4 @@
-"""ConfigMap: its name and its data."""
+"""ConfigMap: its data."""
 
 from __future__ import annotations
 
@@ -22,13 +22,11 @@ _DECODER: Final = msgspec.json.Decoder(_ConfigMapWire)
 class ConfigMap(msgspec.Struct, frozen=True, kw_only=True):
     """The fields of a ConfigMap that Crier uses."""
 
-    namespace: str
-    name: str
     data: Mapping[str, str] = msgspec.field(default_factory=dict)
 
     @classmethod
     def decode(cls, data: bytes) -> ConfigMap:
         """Decode the JSON of a ConfigMap. Raises DecodeError if it is invalid."""
         decoded = wire.decode(_DECODER, data)
-        meta = wire.require_name(decoded.metadata, namespaced=True)
-        return cls(namespace=meta.namespace or "", name=meta.name, data=decoded.data or {})
+        wire.require_name(decoded.metadata, namespaced=True)
+        return cls(data=decoded.data or {})

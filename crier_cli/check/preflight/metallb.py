@@ -118,7 +118,7 @@ class MetallbSpeakers:
 
     def __init__(self, snapshot: Snapshot, setup: MetallbSetup) -> None:
         objects, behavior = snapshot.configuration, setup.behavior
-        self._snapshot, self._behavior = snapshot, behavior
+        self._behavior = behavior
         self._slices = group_by_service(snapshot.slices)
         self._configuration, _ = Configuration.read(objects.pools, objects.l2_advertisements)
         # BFD profiles ({}) and Secrets (None) do not affect who announces.  All error texts are dropped.

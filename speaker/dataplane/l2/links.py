@@ -55,8 +55,6 @@ class Link:
     the mode balance-alb puts them into ARP messages."""
     reach: Reach = field(default=Reach.LAN, compare=False)
     """Where the interface leads: to a LAN, through a tunnel, or only to pods."""
-    kind: str = field(default="", compare=False)
-    """The kind that netlink reports, such as `bridge` or `vlan`; "" for hardware."""
     bridge_ports: tuple[int, ...] = field(default=(), compare=False)
     """The indexes of a bridge's ports, first those that lead to a LAN."""
 
@@ -311,7 +309,6 @@ class LinkTable:
             source=source,
             ports=tuple(sorted(self._find_bonded(seen, topology) - {seen.mac})),
             reach=topology.reach(seen),
-            kind=seen.kind,
             bridge_ports=tuple(topology.bridge_ports(seen)),
         )
 

@@ -40,7 +40,7 @@ def peer_bfd(neighbor: str = "") -> PeerBfd:
 def statuses(state_: str = "Up", downs: int = 0, why: str = "No Diagnostic", **more: Any) -> BfdStatuses:
     where = {"address": "192.0.2.1", "device": "", "multihop": False, **more}
     return BfdStatuses(
-        (BfdStatus(state=state_, diagnostic=why, since=0.0, ups=1, downs=downs, sent=7, received=8, **where),)
+        (BfdStatus(state=state_, diagnostic=why, ups=1, downs=downs, sent=7, received=8, **where),)
     )
 
 

@@ -175,7 +175,7 @@ async def test_bfd_with_an_unnumbered_peer_begins_with_its_session_and_reaches_t
         await cluster.rest()
         assert speaker.dataplane.desired_state.bfd == (BfdPeer(NEIGHBOR, device="eth1"),)
         # The fields: address, device, multihop, state, diagnostic, since, ups, downs, sent, received.
-        up = BfdStatus(NEIGHBOR, "eth1", False, "Up", "No Diagnostic", 0.0, 1, 0, 9, 9)
+        up = BfdStatus(NEIGHBOR, "eth1", False, "Up", "No Diagnostic", 1, 0, 9, 9)
         await speaker.dataplane.send(BfdStatuses((up,)))
         await cluster.rest()
         assert (backend.bfd_change.peer, backend.bfd_change.state) == ("link", "Up")
@@ -201,7 +201,7 @@ async def test_a_new_controlplane_ends_no_bfd_session_before_it_knows_the_peers(
     await cluster.make(resources.BGP_PEERS, "router", SPACE, spec=peer_spec(bfdProfile="fast"))
     cluster.faults.set(FaultRule(verb="list", resource="bgppeers.metallb.io", status=503))
     async with running(cluster) as speaker:
-        kept = BfdStatus(HERE, "", False, "Up", "No Diagnostic", 0.0, 1, 0, 9, 9)  # a session with `router`
+        kept = BfdStatus(HERE, "", False, "Up", "No Diagnostic", 1, 0, 9, 9)  # a session with `router`
         await speaker.dataplane.send(BfdStatuses((kept,)))
         await until(lambda: speaker.program.planner.plan.vips)
         assert speaker.dataplane.desired_states == []
