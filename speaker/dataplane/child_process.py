@@ -3,9 +3,6 @@
 The first control plane is a fork, so both processes share the memory of the modules that both need, and
 import them only once.  A later one is a new program, because by then the data plane has threads and holds
 the gossip key.  This module imports little, because it runs before most other modules are imported.
-
-A speaker has two processes: the data plane replies to ARP and NDP and runs gossip, and the control plane
-watches the Kubernetes API.
 """
 
 from __future__ import annotations

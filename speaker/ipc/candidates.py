@@ -3,9 +3,8 @@
 If one node changes, the lists of 10,000 VIPs can change.  So the control plane sends no lists, but the
 eligible nodes of whole groups of VIPs (`GroupedVips`).  The data plane builds the lists, a batch at a time.
 
-A speaker has two processes: the data plane replies to ARP and NDP and runs gossip, and the control plane
-watches the Kubernetes API.  A VIP's *candidates* are the nodes that may own it, best first.  A *tier* is a
-group of equally preferred candidates.
+A VIP's *candidates* are the nodes that may own it, best first.  A *tier* is a group of equally preferred
+candidates.
 """
 
 from __future__ import annotations

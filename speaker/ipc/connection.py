@@ -1,8 +1,6 @@
 """The control plane's connection to the data plane.
 
-A speaker has two processes: the data plane replies to ARP and NDP and runs gossip, and the control plane
-watches the Kubernetes API.  The *desired state* is the list of VIPs and BFD sessions that the data plane must
-serve.
+The *desired state* is the list of VIPs and BFD sessions that the data plane must serve.
 """
 
 from __future__ import annotations

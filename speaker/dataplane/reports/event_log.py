@@ -1,7 +1,6 @@
 """Logs the data plane's events and sends them to the control plane, without delaying ARP replies.
 
-A speaker has two processes: the data plane replies to ARP and NDP and runs gossip, and the control plane
-watches the Kubernetes API.  An event is, for example, the takeover of a VIP.
+An event is, for example, the takeover of a VIP.
 """
 
 from __future__ import annotations
