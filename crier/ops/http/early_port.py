@@ -55,15 +55,9 @@ def bind(host: str, port: int) -> socket.socket:
     If `host` is "", it listens on all addresses of this machine.  If the kernel supports IPv6, one socket
     serves both address families.
     """
-    is_ipv6 = ":" in host if host else socket.has_dualstack_ipv6()
-    sock = socket.socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM)
-    try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if is_ipv6 and not host:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        sock.bind((host, port))
-        sock.listen(BACKLOG)
-    except BaseException:
-        sock.close()
-        raise
-    return sock
+    has_ipv6 = socket.has_dualstack_ipv6()
+    is_ipv6 = ":" in host if host else has_ipv6
+    family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
+    return socket.create_server(
+        (host, port), family=family, backlog=BACKLOG, dualstack_ipv6=is_ipv6 and has_ipv6
+    )
