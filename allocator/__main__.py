@@ -13,7 +13,7 @@ from crier.ops.settings.flags import SettingsError, exit_with_usage_error
 
 
 def main() -> int:
-    """Run the controller, and return its exit status."""
+    """Run the controller, and return its exit status, which is 2 for invalid settings."""
     try:
         settings = parse(sys.argv[1:], os.environ)
     except SettingsError as problem:
@@ -24,7 +24,7 @@ def main() -> int:
     early_port.listen(settings.health_host, settings.health_port)
     from allocator.main import main as run
 
-    return run()
+    return run(settings)
 
 
 if __name__ == "__main__":

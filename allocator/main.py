@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import os
 import sys
-from collections.abc import Sequence
 from functools import partial
 from typing import Final, NoReturn
 
@@ -14,7 +13,7 @@ import trio
 from allocator.events import COMPONENT
 from allocator.feature_set import ReplicaFeatures
 from allocator.secrets.gossip_secret import keep_gossip_secret
-from allocator.settings import PROGRAM, Settings, parse
+from allocator.settings import PROGRAM, Settings
 from allocator.term import Terms
 from crier import __version__
 from crier.kube import metrics_server
@@ -27,7 +26,6 @@ from crier.ops import logs
 from crier.ops.containment import Failures
 from crier.ops.http.server import Guard, Handler, Request, Response, serve
 from crier.ops.lifecycle import watch_stop_signals
-from crier.ops.settings.flags import SettingsError, exit_with_usage_error
 from crier.ops.settings.without_effect import warn_of_mistakes
 
 log = logs.get(__name__)
@@ -52,12 +50,8 @@ GC_THRESHOLD = 10_000
 controller takes longer."""
 
 
-def main(argv: Sequence[str] | None = None) -> int:
-    """Run the program.  Exits with status 0 after a stop signal, 1 without an API, 2 for invalid settings."""
-    try:
-        settings = parse(sys.argv[1:] if argv is None else argv, os.environ)
-    except SettingsError as problem:
-        exit_with_usage_error(PROGRAM, problem)
+def main(settings: Settings) -> int:
+    """Run the program.  Exits with status 0 after a stop signal, and 1 without an API."""
     logs.configure(settings.log_level)
     warn_of_mistakes(settings, os.environ)
     gc.set_threshold(GC_THRESHOLD)
@@ -142,7 +136,3 @@ def guard(api: Api) -> Guard:
         return HINT if refusal is not None and refusal.status == 401 else refusal
 
     return check
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -99,9 +99,7 @@ class Contender:
     log_level: str = "error"
 
 
-OURS = Contender(
-    "crier", (sys.executable, "-m", "allocator.main", "--webhook-mode=disabled"), log_level="info"
-)
+OURS = Contender("crier", (sys.executable, "-m", "allocator", "--webhook-mode=disabled"), log_level="info")
 
 
 def peer(limit: float) -> Contender | None:

@@ -52,7 +52,7 @@ def program(
     port = free_port()
     process = subprocess.Popen(
         [
-            *(*prefix, sys.executable, "-m", "allocator.main", f"--health-probe-port={port}"),
+            *(*prefix, sys.executable, "-m", "allocator", f"--health-probe-port={port}"),
             *("--health-bind-address=127.0.0.1", f"--port={free_port()}", "--leader-elect"),
             *("--webhook-mode=disabled", *arguments),
         ],
