@@ -167,10 +167,7 @@ _OBJECT: Final = msgspec.json.Decoder(ObjectWire)
 
 def decode_meta(data: bytes | bytearray | memoryview | msgspec.Raw) -> MetaWire:
     """Return the metadata of an object of any kind. Raises DecodeError if it is invalid or has no name."""
-    meta = decode(_OBJECT, data).metadata
-    if not meta.name:
-        raise DecodeError("metadata.name is missing")
-    return meta
+    return require_name(decode(_OBJECT, data).metadata, namespaced=False)
 
 
 def object_key(namespace: str | None, name: str) -> str:
