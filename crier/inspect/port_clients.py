@@ -1,6 +1,6 @@
 """Defines what a speaker reports in `/status` about the real clients of each port that its node serves.
 
-An *attempt* is a SYN, a new UDP flow, or a few seconds of a UDP flow that lasts.  It has *failed* if it gets
+An *attempt* is a SYN, a new UDP flow, or a second of a UDP flow that lasts.  It has *failed* if it gets
 no reply.  A client is *known* if it has had a reply from that port on that node.  The speaker decides a
 port's state (`speaker/features/clients/history.py`), and `crier status`, `crier why` and the status page
 only word it.

@@ -170,7 +170,7 @@ class ClientHealth(Feature):
     def list_metrics(self) -> Iterator[Family]:
         yield Reported(
             "crier_speaker_client_attempts_total",
-            "Attempts of clients on this node: SYNs, new UDP flows, and every 2 s of a UDP flow that lasts.",
+            "Attempts of clients on this node: SYNs, new UDP flows, and each second of a lasting UDP flow.",
             "counter",
             lambda: [((label,), tally.tries) for label, tally in self._totals.items()],
             ("ip",),

@@ -162,7 +162,7 @@ def test_nothing_counts_while_the_previous_program_runs_too(lan, vip):
     assert read() == {}
 
 
-def test_a_busy_udp_flow_counts_once_in_a_period(lan, vip):
+def test_a_busy_udp_flow_counts_once_a_second(lan, vip):
     read, session = watch(lan, vip, protocol="UDP"), Session(lan, vip)
     session.run(1, replies=True)
     assert read() == FIRST_CLIENT
@@ -181,6 +181,15 @@ def test_an_icmp_error_is_no_reply(lan, vip, is_port_closed, refusals):
         error = ICMPv6DestUnreach(code=4 if is_port_closed else 3)
     lan["a"].transmit(ip_from(vip) / error / session.datagram)
     assert read() == {"attempts": 1} | refusals
+
+
+def test_a_server_that_replies_only_now_and_then_does_not_fail(lan, vip):
+    read, session = watch(lan, vip, protocol="UDP"), Session(lan, vip)
+    for _ in range(2):
+        read()
+        session.run(6, replies=False)
+        session.run(1, replies=True)
+    assert read() == KNOWN_CLIENT
 
 
 def test_a_session_that_keeps_sending_to_a_dead_service_fails_each_time(lan, vip):

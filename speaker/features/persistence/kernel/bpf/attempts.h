@@ -3,10 +3,10 @@
  *     attempt                                    reply
  *     a SYN, or SCTP's INIT                      its SYN-ACK; or the client's next packet, if a plugin hides that
  *     the first datagram of a UDP flow           the server's first datagram
- *     a UDP flow that lasts, once in a period    any datagram of the server, before the flow has stalled
+ *     a UDP flow that lasts, once a second       any datagram of the server within about three seconds
  *
- * A reset or an ICMP error is no reply.  Open TCP connections never come here, and a UDP flow comes at most once in
- * `SAMPLE_PERIOD`, however many datagrams it has.  speaker/features/clients/ judges the numbers.
+ * A reset or an ICMP error is no reply.  Open TCP connections never come here, and a UDP flow comes at most once a
+ * second, however many datagrams it has.  speaker/features/clients/ judges the numbers.
  */
 #pragma once
 
@@ -14,7 +14,6 @@
 #include "hash.h"
 #include "peers.h"
 
-#define SAMPLE_PERIOD 2   /* seconds; a power of two */
 #define KEEPALIVE_PAUSE 9 /* seconds; a client that waits for a reply repeats its datagram sooner */
 #define ICMP_PORT_UNREACHABLE 3
 #define ICMP6_UNREACHABLE 1
@@ -121,19 +120,11 @@ static __always_inline void count_client_handshake(const struct frame *frame, st
 
 /* ---------------------------------------------------------------------------------------------------- UDP */
 
-static __always_inline bool is_same_period(__u32 second, __u32 other)
-{
-    return (second ^ other) < SAMPLE_PERIOD;
-}
-
-/* Counts a datagram of a flow that has stalled as an attempt, which gets no reply.  `pause`: seconds since the flow's
- * last datagram. */
-static __always_inline void count_stalled_flow(const struct frame *frame, const struct flow *flow, __u32 pause)
+/* Counts a second in which the client sends, after several without a reply.  `pause`: seconds since it sent last. */
+static __always_inline void count_unreplied_second(const struct frame *frame, const struct flow *flow, __u32 pause)
 {
     /* Keepalives need no reply.  Nor does a flow whose server replies rarely, or only to a handshake at its start. */
-    if (pause >= KEEPALIVE_PAUSE || (flow->flags & (FLOW_ANSWERED | FLOW_DIALOGUE)) == FLOW_ANSWERED)
-        return;
-    if (!(flow->flags & FLOW_STALLED) || !is_same_period(frame->second, frame->second - pause))
+    if (pause < KEEPALIVE_PAUSE && (flow->flags & (FLOW_ANSWERED | FLOW_DIALOGUE)) != FLOW_ANSWERED)
         count_packet(frame, SEEN_ATTEMPT);
 }
 

@@ -110,7 +110,7 @@ static __always_inline bool sees_all_answers(const struct frame *frame)
 static __always_inline bool has_stalled_udp(const struct frame *frame, struct flow *flow)
 {
     if (flow->repeats == 0) {
-        if (!is_same_period(frame->second, flow->next_byte))
+        if (frame->second != flow->next_byte)
             set_flags(flow, FLOW_SAMPLED);
         flow->next_byte = frame->second;
     } else if (flow->expires == find_expiry(frame, flow)) { /* a burst counts once */
@@ -120,9 +120,9 @@ static __always_inline bool has_stalled_udp(const struct frame *frame, struct fl
         flow->repeats++;
         return false;
     }
+    count_unreplied_second(frame, flow, find_expiry(frame, flow) - flow->expires);
     if (frame->second - flow->next_byte < frame->settings->connection_wait)
         return false;
-    count_stalled_flow(frame, flow, find_expiry(frame, flow) - flow->expires);
     set_flags(flow, FLOW_STALLED);
     if (!is_question(frame->packet.ip.ttl) || !sees_all_answers(frame))
         return false;
@@ -261,12 +261,12 @@ static __always_inline void note_answer(struct frame *frame, struct flow *flow)
     __u16 flags = FLOW_ANSWERED;
     if (is_udp(frame)) {
         count_server_datagram(frame, flow);
-        if (flow->flags & FLOW_STALLED) {
+        if (flow->flags & FLOW_STALLED)
             flags |= FLOW_RARELY_ANSWERED;
+        if (flow->repeats >= MIN_REPEATS)
             clear_flags(flow, FLOW_DIALOGUE);
-        } else if (frame->second - flow->since >= STREAM_AFTER) {
+        else if (frame->second - flow->since >= STREAM_AFTER)
             flags |= FLOW_DIALOGUE;
-        }
     }
     if (packet->tcp_flags & FIN)
         flags |= FLOW_SERVER_FIN;

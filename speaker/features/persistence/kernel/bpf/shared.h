@@ -222,7 +222,7 @@ enum flow_flag {
     FLOW_PROVISIONAL = 256,    /* UDP: a node that was silent may have had the flow first; see provisional.h */
     FLOW_COUNTED = 512,        /* `attempts` has its first packet, but no reply yet */
     FLOW_SAMPLED = 1024,       /* UDP: its next reply counts in `attempts` */
-    FLOW_DIALOGUE = 2048,      /* UDP: its last reply came before it stalled, and not just at its start */
+    FLOW_DIALOGUE = 2048,      /* UDP: its last reply came promptly, and not just at its start */
 };
 
 /* A flow that this node serves.  If `node` is not 0, the same bytes are a `struct lead` (leads.h). */
