@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
-import re2
-
 
 def compile_pattern(pattern: str) -> Callable[[str], bool]:
     """Return a function that says whether the expression matches a part of a name.  Raises ValueError."""
+    import re2  # it takes 2 MiB, and the speaker without Kubernetes has no patterns
+
     options = re2.Options()
     options.log_errors = False
     try:
