@@ -76,7 +76,7 @@ def draw(overview: Overview, colours: Mapping[str, int]) -> str:
         return '<p class="none">There was no move and no outage.</p>'
     shown = dict(islice(rows.items(), MAX_SERVICES))
     drawings = "".join(_draw(shown, now, colours, size) for size in (WIDE, NARROW))
-    summary = f"{len(shown)} of {len(rows)} Services with a move or an outage"
+    summary = f"{len(shown)} of {len(rows)} Services that got a node or had an outage"
     return collapsible("timeline", summary, drawings, is_open=True)
 
 
