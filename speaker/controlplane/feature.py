@@ -123,8 +123,8 @@ class Context(NamedTuple):
     bgp: BgpRoutes
     announced_in_layer2: Collection[str]
     """The Services for which this node replies to ARP or NDP at present, as `namespace/name`."""
-    send_test_syns: Callable[[Mapping[LanConnection, int], float], Awaitable[list[LanConnection]]]
-    """Sends so many SYNs to other nodes, given a timeout in seconds.  Omits the nodes out of its reach."""
+    send_test_syns: Callable[..., Awaitable[list[LanConnection]]]
+    """`SynRounds.send`, which sends SYNs to other nodes.  It omits the nodes out of its reach."""
     connect_half_open: Callable[
         [Service, Sequence[LanConnection], float, int], Awaitable[list[LanConnection]]
     ]

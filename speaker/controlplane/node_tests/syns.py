@@ -68,15 +68,21 @@ class SynRounds:
             if member.name in macs and member.name != self._dataplane.hello.node:
                 self._peers[member.name] = _Peer(TcpPort(member.address, member.port), macs[member.name])
 
-    async def send(self, syns: Mapping[LanConnection, int], timeout: float) -> list[LanConnection]:
-        """Send so many SYNs for each target.  Return the results for the nodes that this speaker reaches."""
+    async def send(
+        self, syns: Mapping[LanConnection, int], timeout: float, *, needs_control: bool = True
+    ) -> list[LanConnection]:
+        """Send so many SYNs for each target.  Return the results for the nodes that this speaker reaches.
+
+        `needs_control`: False if the caller knows that frames reach the nodes.
+        """
         routes = {
             target: (path, TcpPort(target.address, target.port))
             for target in syns
             if (path := self._find_path(target.node, target.address))
         }
         replies = await self._exchange({route: syns[target] for target, route in routes.items()}, timeout)
-        if silent := {path for path, _ in replies} - _list_replying(replies):
+        silent = {path for path, _ in replies if needs_control} - _list_replying(replies)
+        if silent:
             controls = {(path, path.control): CONTROL_SYNS for path in silent}
             silent -= _list_replying(await self._exchange(controls, timeout))
         return [

@@ -66,7 +66,9 @@ async def judge_until_confirmed(
 async def judge_target(context: Context, ports: Mapping[TcpPort, PlannedService], node: str) -> Verdict:
     """Test once whether another node does as well as this one on these ports."""
     syns = {LanConnection(node, *port): count_syns(planned.slices) for port, planned in ports.items()}
-    results = await context.send_test_syns(syns, SYN_TIMEOUT)
+    # A firewall can drop the control, too.  The test frames of connection persistence pass before it.
+    needs_control = node not in context.find_persistent_peers()
+    results = await context.send_test_syns(syns, SYN_TIMEOUT, needs_control=needs_control)
     replying = {each.address for each in results if each.accepted or each.refused}
     this_node, verdicts = context.settings.node_name, set[Verdict]()
 

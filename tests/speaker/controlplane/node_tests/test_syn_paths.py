@@ -146,3 +146,11 @@ async def test_the_target_of_a_move_fails_only_if_the_control_gets_a_reply(lan, 
     context = MagicMock(send_test_syns=lan.rounds.send, connect_half_open=AsyncMock(return_value=[]))
     ports = {messages.TcpPort("10.1.0.100", 80): planned(("TCP", 80))}
     assert await judge_target(context, ports, "node") is verdict
+
+
+async def test_a_target_that_forwards_connections_fails_although_its_firewall_drops_the_control(lan):
+    lan.open_ports = set()
+    context = MagicMock(send_test_syns=lan.rounds.send, connect_half_open=AsyncMock(return_value=[]))
+    context.find_persistent_peers.return_value = {"node"}
+    ports = {messages.TcpPort("10.1.0.100", 80): planned(("TCP", 80))}
+    assert await judge_target(context, ports, "node") is Verdict.FAILED

@@ -174,7 +174,7 @@ class ServingWorld(World):
         ]
 
     async def send_syns(
-        self, targets: dict[LanConnection, int], timeout: float, through: str = ""
+        self, targets: dict[LanConnection, int], timeout: float, through: str = "", **_
     ) -> list[LanConnection]:
         results = []
         for target, syns in targets.items():

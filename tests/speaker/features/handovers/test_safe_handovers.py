@@ -262,7 +262,7 @@ async def judge(a: NodeA, through_b: dict, through_a: dict) -> Verdict:
 
     context = MagicMock(
         send_test_syns=AsyncMock(
-            side_effect=lambda syns, _: [count(through_b, [each], syns[each])[0] for each in syns]
+            side_effect=lambda syns, _, **__: [count(through_b, [each], syns[each])[0] for each in syns]
         ),
         connect_half_open=AsyncMock(side_effect=lambda _, tested, __, syns: count(through_a, tested, syns)),
     )
@@ -418,7 +418,7 @@ async def test_a_command_gets_a_pass_only_for_what_was_tested(a: NodeA, fields, 
     """A NetworkPolicy could explain what the broken node b loses, but a command takes no excuse."""
     a.put_service(ready="ab", **fields)
 
-    async def send(syns, _):
+    async def send(syns, _, **__):
         return [replace_field(each, sent=24, accepted=12 if is_broken else 24) for each in syns]
 
     context = MagicMock(send_test_syns=send, connect_half_open=AsyncMock(return_value=[]))
