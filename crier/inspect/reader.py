@@ -341,8 +341,8 @@ class ClusterReader:
         """
         dead = {port.name for port in host.gossip if not port.node_answers} if host else set()
         not_forwarding = {test.node for test in status.failed_tests}
-        if host and host.sysctls.get("all", {}).get("forwarding") == 0:
-            not_forwarding.add(host.node)
+        if status.may_not_forward or (host and host.sysctls.get("all", {}).get("forwarding") == 0):
+            not_forwarding.add(status.node)
         self._pods.give_up_soon(
             lambda pod: pod.node in dead or (pod.component == "controller" and pod.node in not_forwarding)
         )

@@ -17,6 +17,7 @@ from trio.testing import MockClock
 
 from crier.inspect.cluster import Speaker
 from crier.inspect.pod_client import PodClient
+from crier.inspect.port_clients import PortClients
 from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.speaker_documents import FailedTest, PortCheck, SpeakerDocument
 from crier.kube.client import Api
@@ -131,6 +132,8 @@ class ApiWithSilentController(SlowApi):
         ({"failed_tests": [FailedTest("iris2", ())]}, 2.5),
         ({"gossip": [PortCheck("iris2", "192.0.2.2", 7946, node_answers=False)]}, 2.5),
         ({"node": "iris2", "sysctls": {"all": {"forwarding": 0}}}, 2.5),
+        ({"node": "iris2", "clients": [PortClients("192.0.2.9", "TCP", 80, "failing")]}, 2.5),
+        ({"node": "iris2", "clients": [PortClients("192.0.2.9", "TCP", 80, "failing", is_refused=True)]}, 10),
         ({"failed_tests": [FailedTest("iris3", ())]}, 10),
     ],
 )

@@ -97,6 +97,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
     first = next((each for each in controllers if each.document), controllers[0])
     next_step = survey.advise_reading_log(first.pod.name)
     nodes = make_subjects("Node", *(each.pod.node for each in controllers))
+    causes: tuple[str, ...]
     if first.document:
         causes = "another one has just ended", API_BLOCKED, "it may not write its Lease", SLOW_WEBHOOK
         return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
@@ -109,6 +110,9 @@ def _explain_no_leader(survey: Survey) -> Finding:
             symptom=Symptom.NODE_SILENT,
             suspects=nodes,
         )
+    causes = list_causes(first.pod, first.error)
+    if (speaker := survey.cluster.speaker_reports.get(first.pod.node)) and speaker.may_not_forward:
+        causes = (f"its node {first.pod.node} forwards nothing, since clients fail there, too", *causes)
     # If no speaker responds either, the controller may work, and the API server just cannot reach the pods.
     severity: Severity = "error" if survey.cluster.speaker_reports else "warning"
     return Finding(
@@ -116,7 +120,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
         f"the controller did not answer: {first.error}",
         next_step,
         grade="possible",
-        causes=list_causes(first.pod, first.error),
+        causes=causes,
         symptom=Symptom.NODE_SILENT | Symptom.POD_SILENT,
         suspects=nodes,
     )

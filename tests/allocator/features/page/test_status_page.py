@@ -35,6 +35,7 @@ from crier.diagnosis.vips import VipLine
 from crier.inspect import reader
 from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.pod_client import PodClient, Unreachable, Via
+from crier.inspect.port_clients import PortClients
 from crier.inspect.reader import ClusterReader
 from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube import resources
@@ -252,6 +253,13 @@ def test_a_controller_that_starts_gets_no_causes() -> None:
     starting = replace(pod("c", "controller", ready=False), changed=format_time(cluster().read_at))
     (problem,) = overview(replace(cluster(), controllers=(Controller(starting, error="no answer"),))).problems
     assert (problem.text.summary, problem.text.causes) == ("the controller is starting", ())
+
+
+def test_a_silent_controller_is_blamed_on_its_node_if_clients_fail_there() -> None:
+    state = replace(cluster(), controllers=(Controller(pod("iris2", "controller"), error="no answer"),))
+    state = change_documents(state, clients=(PortClients("10.20.30.1", "TCP", 80, "failing"),))
+    (problem,) = (each for each in overview(state).problems if each.check == "controller")
+    assert "iris2 forwards nothing" in problem.text.causes[0]
 
 
 @pytest.mark.parametrize(("silent", "is_first_cause"), [(NODES, True), (["iris2"], False)])
