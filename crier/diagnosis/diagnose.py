@@ -66,7 +66,9 @@ def diagnose(cluster: ClusterState | Survey) -> tuple[Finding, ...]:
     survey = cluster if isinstance(cluster, Survey) else Survey(cluster)
     findings = link_effects_to_causes([finding for each in ALL_CHECKS for finding in each.run(survey)])
     if any(finding.severity == "error" for finding in findings):  # nobody should rebalance during an outage
-        findings = [finding for finding in findings if finding.check != addresses.SPREAD_CHECK]
+        findings = [
+            each for each in findings if (each.check, each.severity) != (addresses.SPREAD_CHECK, "note")
+        ]
     return tuple(sorted(findings, key=_by_importance))
 
 

@@ -18,6 +18,7 @@ import msgspec
 import pytest
 import trio
 
+from crier.diagnosis.message import to_json_type
 from crier.diagnosis.overview import overview
 from crier.inspect import speaker_documents
 from crier.inspect.cluster import ClusterState
@@ -122,7 +123,7 @@ def summarize(state: ClusterState) -> object:
     """Return what `crier status` shows, without timestamps, and which nodes count as available."""
     summary = overview(state)
     vips = [replace(vip, seen="") for vip in summary.vips]
-    shown = msgspec.to_builtins((summary.nodes, vips, summary.problems), enc_hook=tuple)
+    shown = msgspec.to_builtins((summary.nodes, vips, summary.problems), enc_hook=to_json_type)
     return shown, read_availability(state)
 
 
