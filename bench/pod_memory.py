@@ -198,6 +198,11 @@ def measure_system(name: str, scratch: Path, options: argparse.Namespace) -> Non
         files, settings = Path(programs.speaker[0]), replace(settings, programs=programs)
     else:
         files = image.make(scratch / "image").resolve()
+        # The lab mounts no ConfigMap, and its patterns make the speaker load RE2.
+        (excluded,) = (each for each in kustomize() if each["metadata"]["name"] == "metallb-excludel2")
+        (files / "etc/metallb/excludel2.yaml").write_text(
+            excluded["data"]["excludel2.yaml"], encoding="utf-8"
+        )
         settings = replace(settings, workloads=Workloads(kustomize(), files), bpffs=True)
     copy_uncached(files, scratch / "copy")
     with open_group() as group, run_directory.create() as run:
