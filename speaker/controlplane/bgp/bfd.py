@@ -104,7 +104,8 @@ class PeerBfd:
         """Return whether an iBGP peer is on none of this node's networks, and so needs multihop BFD.
 
         The node has no address on the network while the link is down.  So False is final at once, but True
-        only when the multihop session has come up.
+        only when the multihop session has come up.  Until the result is final, this reads the node's
+        addresses on the event loop, and can wait for the kernel's RTNL lock.
         """
         if peer.peer_asn not in (peer.asn, "internal"):
             return False
