@@ -152,7 +152,7 @@ def test_a_long_node_name_gives_the_same_rights(stolen: Stolen, size: int) -> No
 
     writes: tuple[Callable[[str], None], ...] = (
         lambda node: publish(api, node),
-        lambda node: create(CONFIGURATION_STATES, configstate.new_object(node, None, None)),
+        lambda node: create(CONFIGURATION_STATES, configstate.new_object(node, None)),
         lambda node: create(
             SERVICE_BGP_STATUSES, service_statuses.new_object(service_statuses.BGP_STATUS, "a/b", node, None)
         ),

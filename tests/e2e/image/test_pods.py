@@ -97,7 +97,7 @@ def check_page(text: str, wanted: Mapping[str, tuple[str, tuple[str, ...]]]) -> 
     assert promtool("check", "metrics", stdin=text).returncode in (0, 3)
 
 
-IDLE = ("metallb_bgp_", "crier_speaker_api_errors_total")
+IDLE = ("metallb_bgp_", "crier_speaker_api_errors_total", "crier_speaker_client_failures_total")
 """Metrics that have no data without BGP and without a fault."""
 STARVED = ("crier_speaker_dataplane_loop_late_p99_seconds", "crier_speaker_gossip_health_score")
 """Metrics of alerts about an overloaded machine, which may fire on a busy test machine."""
@@ -121,9 +121,9 @@ def check_dashboard(pages: Mapping[str, str], directory: Path) -> None:
 
 
 async def settled_pages(stage: Stage, owner: str) -> dict[str, str]:
-    """Return all /metrics pages, when that of the VIP's owner has the counters of the data plane.
+    """Return all /metrics pages, when that of the VIP's owner has the counters of ARP and of clients.
 
-    The data plane reports its counters every few seconds.
+    The speaker reads both every few seconds.
     """
     lan = stage.cluster.lan
     hosts = {"controller": lan.control_plane, **lan.nodes}
@@ -131,6 +131,7 @@ async def settled_pages(stage: Stage, owner: str) -> dict[str, str]:
         with attempt:
             pages = {name: await trio.to_thread.run_sync(page, host.netns) for name, host in hosts.items()}
             assert "metallb_layer2_requests_received{" in pages[owner]
+            assert "crier_speaker_client_attempts_total{" in pages[owner]
     return pages
 
 
