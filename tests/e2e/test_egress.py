@@ -31,6 +31,7 @@ pytestmark = pytest.mark.system
 
 CLUSTER_IPS = ("10.96.0.1", "fd00:96::1")
 CUT = 2.0  # seconds for which a node is cut off
+FAIR_SHARE = 42 * 256  # the source ports that each of three nodes has once all have claimed theirs
 HOLD_BACK_TIME = float(os.environ.get("CRIER_HOLD_BACK_TIME", "4"))  # seconds without the owner's speaker
 
 
@@ -293,6 +294,11 @@ def test_new_connections_work_while_the_owners_new_speaker_is_held_back(lab, tmp
     owner = lab.settle()
     pods = lab.start_pods()
     lab.check(lab.open_calls(pods))
+    for attempt in eventually():  # a claim during the owner's shutdown is a limit: see egress/propagation.py
+        with attempt:
+            for node in NODES:
+                (service,) = lab.status(node)["egress"]["services"]
+                assert min(each["ports"] for each in service["addresses"]) >= FAIR_SHARE
 
     lab.cluster.programs = new
     lab.stop_speaker(owner)
