@@ -23,6 +23,7 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from bench.hiccups import parse_names, say
+from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.net.kernel_tables import list_neighbours
 from lab import illnesses, kube
 from lab.cluster import STOP_TIMEOUT, ClusterSettings, check_machine
@@ -131,6 +132,9 @@ class Trial:
         pods = self._start_pods("app")
         self._create_services(pods)
         wait_for(f"working VIPs on {VICTIM}", self._is_at_rest)
+        for service in self._services.values():  # no test moves a pinned VIP
+            cluster.kubelet.annotate(service.name, {NODE_ANNOTATION: None})
+        wait_for(f"unpinned VIPs on {VICTIM}", self._is_at_rest)
         if illness is None:
             cluster.kill_speaker(VICTIM)
         else:
@@ -209,7 +213,7 @@ class Trial:
             manifest = service.manifest(prefer_same_node=False)
             manifest["metadata"]["annotations"] = {
                 "metallb.io/loadBalancerIPs": vip,
-                "crier.dev/node": VICTIM,
+                NODE_ANNOTATION: VICTIM,
             }
             stage.create("service", manifest)
             self._undo.callback(stage.api.delete, self._slice_path(service))
