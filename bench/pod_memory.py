@@ -104,6 +104,12 @@ def copy_uncached(source: Path, target: Path) -> None:
                 os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def add_excluded_interfaces(root: Path) -> None:
+    """Write the ConfigMap that the lab does not mount.  Its patterns make the speaker load RE2."""
+    (config_map,) = (each for each in kustomize() if each["metadata"]["name"] == "metallb-excludel2")
+    (root / "etc/metallb/excludel2.yaml").write_text(config_map["data"]["excludel2.yaml"], encoding="utf-8")
+
+
 class MeasuredProcesses(Processes):
     """Starts the speaker of `NODE` in a cgroup, from a copy of its files."""
 
@@ -198,13 +204,10 @@ def measure_system(name: str, scratch: Path, options: argparse.Namespace) -> Non
         files, settings = Path(programs.speaker[0]), replace(settings, programs=programs)
     else:
         files = image.make(scratch / "image").resolve()
-        # The lab mounts no ConfigMap, and its patterns make the speaker load RE2.
-        (excluded,) = (each for each in kustomize() if each["metadata"]["name"] == "metallb-excludel2")
-        (files / "etc/metallb/excludel2.yaml").write_text(
-            excluded["data"]["excludel2.yaml"], encoding="utf-8"
-        )
         settings = replace(settings, workloads=Workloads(kustomize(), files), bpffs=True)
     copy_uncached(files, scratch / "copy")
+    if name != "metallb":
+        add_excluded_interfaces(scratch / "copy")
     with open_group() as group, run_directory.create() as run:
         cluster = Cluster(run, settings)
         cluster.processes = MeasuredProcesses(run, group, files, scratch / "copy")
