@@ -8,14 +8,14 @@ kube-proxy works, because some network plugins replace kube-proxy.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import trio
 
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.inspect.speaker_documents import KubeProxyStatus
-from crier.net.kube_proxy import HEALTH_PORT, MAX_METRICS, State, fetch_metrics, get_from_loopback
+from crier.net.kube_proxy import HEALTH_PORT, SYNC_METRICS, State, fetch_metrics, get_from_loopback
 from crier.ops.clock import unix_time
 from crier.ops.hold_down import HoldDown
 from crier.ops.pacing import next_tick
@@ -34,22 +34,21 @@ rules stay in the kernel and keep working while it is down.
 RESTART_CHECKS: Final = 15
 """Number of bad results in a row (30 s) after which a kube-proxy that has worked counts as failed.  Then the
 node loses its VIPs.  An update of kube-proxy must not cause that."""
-_SYNC_METRICS: Final = "kubeproxy_sync_proxy_rules_"
-_SYNCED: Final = re.compile(rf"^{_SYNC_METRICS}last_timestamp_seconds\S* [1-9]", re.MULTILINE)
+_SYNCED: Final = re.compile(rf"^{SYNC_METRICS}last_timestamp_seconds\S* [1-9]", re.MULTILINE)
 
 
 async def _ask(path: str) -> State:
     return (await get_from_loopback(HEALTH_PORT, path)).state
 
 
-async def _awaits_first_sync() -> bool:
+async def _awaits_first_sync(own_addresses: Iterable[str]) -> bool:
     """Return True if kube-proxy's metrics show that it has written no rules yet.  `/healthz` says 200 then.
 
     The time of the last sync is 0 or missing until then.  Return False for the metrics of another
-    program, and for a response that was cut off at `MAX_METRICS` bytes.
+    program.
     """
-    text = await fetch_metrics()
-    return _SYNC_METRICS in text and len(text.encode()) < MAX_METRICS and not _SYNCED.search(text)
+    text = await fetch_metrics(own_addresses)
+    return SYNC_METRICS in text and not _SYNCED.search(text)
 
 
 class KubeProxyWatch:
@@ -64,9 +63,11 @@ class KubeProxyWatch:
         node: str,
         record: Callable[[Event], None] = lambda _: None,
         changed: Callable[[KubeProxyState], None] = lambda _: None,
+        list_own_addresses: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         """Start without a result.  `record` writes a Kubernetes Event; `changed` gets each new result."""
         self._node, self._record, self._changed = node, record, changed
+        self._list_own_addresses = list_own_addresses
         self.status = KubeProxyStatus()
         self.works: bool | None = None
         """False after `MAX_FAILURES` failed health checks, before kube-proxy's first sync, and
@@ -102,7 +103,9 @@ class KubeProxyWatch:
         self._failures = 0 if state == "works" else self._failures + 1
         is_healthy = self._failures == 0 and not is_leaving
         # Read the large metrics only while kube-proxy is healthy, but not yet known to work.
-        self._awaits_sync = is_healthy and not self.works and await _awaits_first_sync()
+        self._awaits_sync = (
+            is_healthy and not self.works and await _awaits_first_sync(self._list_own_addresses())
+        )
         works = is_healthy and not self._awaits_sync
         # A few failures change nothing, because kube-proxy's rules stay in place.
         if self._failures == 0 or self._failures >= MAX_FAILURES:

@@ -96,6 +96,8 @@ BALANCE_ANNOTATION: Final = _declare("crier.dev/balance", values.switch("false")
 """With "false", the address's node serves all new connections, although `--balance` would spread them."""
 SHARE_LOCAL_ANNOTATION: Final = _declare("crier.dev/share-local", values.switch("true"))
 """With "true" on each of them, Services share an address whatever their policies and selectors."""
+PROXY_ANNOTATION: Final = _declare("crier.dev/proxy", values.switch("true"))
+"""Says whether the Service's pods are a proxy, whatever its labels say.  See `proxies.py`."""
 EGRESS_ANNOTATION: Final = _declare("crier.dev/egress", str)
 """With "true", the Service's pods connect out from its addresses (SNAT).  `egress.py` checks it, and the two
 annotations below.

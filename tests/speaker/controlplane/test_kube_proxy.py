@@ -84,12 +84,11 @@ PENDING = f"{SYNC}endpoint_changes_pending 0\n{SYNC}last_queued_timestamp_second
         (f'{PENDING}{SYNC}last_timestamp_seconds{{ip_family="IPv6"}} 1.7e+09\n', True),
         ("", True),
         ("another_program 1\n", True),
-        (PENDING + "#" * kube_proxy.MAX_METRICS, True),
     ],
-    ids=["zero", "no series", "synced", "with labels", "no metrics", "other metrics", "cut off"],
+    ids=["zero", "no series", "synced", "with labels", "no metrics", "other metrics"],
 )
 async def test_a_healthy_kube_proxy_works_unless_its_metrics_show_no_sync(monkeypatch, metrics, has_rules):
-    """/healthz succeeds before kube-proxy has written rules.  Foreign or incomplete metrics prove nothing."""
+    """/healthz succeeds before kube-proxy has written rules.  Foreign metrics prove nothing."""
     paths, reported = [], []
 
     async def http_get(host, port, path):
