@@ -50,7 +50,7 @@ class Network:
         self._listeners[port] = _Listener(port)
         return [self._listeners[port]]
 
-    async def connect(self, host: str, port: int) -> trio.abc.Stream:
+    async def connect(self, host: str, port: int, local_address: str | None = None) -> trio.abc.Stream:
         await trio.lowlevel.checkpoint()
         if not self._is_used(port):
             raise _error(errno.ECONNREFUSED)
