@@ -1,7 +1,7 @@
 .DEFAULT_GOAL := help
 PY := .venv/bin/python
 # The programs of bench/ that need no arguments.
-BENCH := failover frames returning_node connection_events connection_cost balance egress symmetric routed_failover \
+BENCH := whole_failure failover frames connection_events connection_cost balance egress symmetric routed_failover \
 	routed_power_off dead_node hiccups illnesses command ordinary_days \
 	api_server_vip migration controller speaker_cost endpoint_change pod_memory scale detection memberlist_peers bgp frr
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin

@@ -32,6 +32,7 @@ PROGRAMS='
     kubectl                         1.32    -                system                     version --client
     helm                            3.18    -                system                     version --short
     kube-apiserver                  1.34    -                system                     --version
+    kube-controller-manager         1.34    -                system                     --version
     etcd                            3.4     etcd-server      system                     --version
     keepalived                      2.2     keepalived       system                     --version
     bird                            2.0     bird2            system                     --version
@@ -50,6 +51,8 @@ PROGRAMS='
     radvd                           2.19    radvd            system                     --version
     dnsmasq                         2.89    dnsmasq-base     system                     --version
     dhcpcd                          9.4     dhcpcd-base      system                     --version
+    nginx                           1.22    nginx            system                     -v
+    /usr/lib/nginx/modules/ngx_http_lua_module.so - libnginx-mod-http-lua system
     vsftpd                          -       vsftpd           system
     /usr/lib/postgresql/*/bin/initdb -      postgresql       system
     Xtigervnc                       -       tigervnc-standalone-server system
@@ -60,7 +63,7 @@ PROGRAMS='
     apparmor_parser                 3.0     apparmor         long                       --version
     depmod                          -       kmod             long
     ipset                           -       ipset            long
-    iptables                        -       iptables         long
+    iptables                        -       iptables         system
     qemu-system-aarch64             7.2     qemu-system-arm  long                       --version
 '
 OLDEST_PYTHON=3.11
@@ -239,7 +242,7 @@ download_kubectl() (
 download_programs_of_system_tests() {
     is_installed go || warn "there is no Go, so the tests with MetalLB and Go's memberlist will fail"
     # The tests compile kube-apiserver and Helm if they find none. That takes ten minutes, a download seconds.
-    { is_usable helm && is_usable kube-apiserver; } ||
+    { is_usable helm && is_usable kube-apiserver && is_usable kube-controller-manager; } ||
         download programs helm kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=3.18 ||
         warn "no download of kube-apiserver and Helm with micromamba; the tests compile them once"
     download helm-4 helm kubernetes-helm=4.2 kustomize=5.8 ||

@@ -183,8 +183,7 @@ class Cluster:
         if self.settings.plugin is not None and self.settings.plugin.drops_other_ports:
             await trio.to_thread.run_sync(create_cilium_objects, api)
         self.pods = PodNetwork(self.run, self.lan, api)
-        command = [sys.executable, "-m", "lab.node.endpoints", *self._api_flags()]
-        self.processes.start("endpoints", command, namespace=self.lan.control_plane.netns)
+        self._start_endpoints_controller()
         say("starting the controller")
         await self.start_controller()
         await self._wait_for(
@@ -195,6 +194,10 @@ class Cluster:
         for name in self.lan.nodes:
             await self.start_node(name)
         await self._start_late_plugins(self.lan.nodes)
+
+    def _start_endpoints_controller(self) -> None:
+        command = [sys.executable, "-m", "lab.node.endpoints", *self._api_flags()]
+        self.processes.start("endpoints", command, namespace=self.lan.control_plane.netns)
 
     def _start_router(self) -> None:
         """Start the router with all nodes as BGP neighbors, and send the client's packets for VIPs to it."""
@@ -452,13 +455,15 @@ class Cluster:
         )
 
     def _prepare_egress(self) -> dict[str, str]:
-        """Return a speaker's variables for egress.  As in the manifests, it must not respond on the pods'
-        veths.
-        """
+        """Return a speaker's variables for egress."""
+        return {"CRIER_EGRESS": "true", **self._exclude_pod_interfaces()}
+
+    def _exclude_pod_interfaces(self) -> dict[str, str]:
+        """Return the variable that keeps a speaker off the pod network's interfaces, as the manifests do."""
         excluded = self.run.directory / "excludel2.yaml"
         if not excluded.exists():
-            excluded.write_text('announcedInterfacesToExclude: ["^veth.*"]\n', encoding="ascii")
-        return {"CRIER_EGRESS": "true", "CRIER_EXCLUDE_L2_FILE": str(excluded)}
+            excluded.write_text('announcedInterfacesToExclude: ["^veth.*", "^flannel.*"]\n', encoding="ascii")
+        return {"CRIER_EXCLUDE_L2_FILE": str(excluded)}
 
     def _speaker_command(self, node: str) -> tuple[str, ...]:  # noqa: ARG002  (a subclass mixes versions)
         return self.programs.speaker

@@ -112,6 +112,16 @@ def programs(progress: Callable[[str], None]) -> KubePrograms:
     return KubePrograms(etcd, directory / "kube-apiserver", directory / "kubectl", directory / "kube-proxy")
 
 
+def controller_manager(others: KubePrograms, progress: Callable[[str], None]) -> Path:
+    """Return the kube-controller-manager beside the API server, or build one.  Raises as `programs` does."""
+    name = "kube-controller-manager"
+    if (installed := _beside(others.apiserver, name)) is not None:
+        return installed
+    directory = cache_directory().with_name(f"{cache_directory().name}-manager")
+    make = partial(_build, VERSION, (name,))
+    return gobuild.build_once(directory, f"{name} v{VERSION}", make, progress) / name
+
+
 def build_newest(progress: Callable[[str], None]) -> Path:
     """Return a directory with the programs of `NEWEST_VERSION`, as `KUBEBUILDER_ASSETS` names one.
 

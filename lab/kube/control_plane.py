@@ -84,7 +84,15 @@ async def start_plane(
     return Plane(kube, place.url, inside, proxy)
 
 
-def proxy_command(programs: KubePrograms, node: str, kubeconfig: Path) -> list[str]:
+async def restart_apiserver(plane: Plane, processes: Processes, host: Host) -> None:
+    """Start a kube-apiserver that has ended, with its old data.  Raises LabError if it does not get ready."""
+    kube = plane.kube
+    command = apiserver_command(kube.programs, ServerPlace(kube.directory, str(host.ipv4), PORT), kube.keys)
+    api = processes.start("api", command, namespace=host.netns)
+    await trio.to_thread.run_sync(wait_until_ready, kube.rest, partial(getattr, api, "running"))
+
+
+def proxy_command(programs: KubePrograms, node: str, kubeconfig: Path, mode: str = "nftables") -> list[str]:
     """Return the command line of kube-proxy for a node.
 
     Raises NotPossible if kube-proxy is not installed.
@@ -92,7 +100,7 @@ def proxy_command(programs: KubePrograms, node: str, kubeconfig: Path) -> list[s
     if programs.proxy is None:
         raise NotPossible(f"there is {programs.apiserver} but no kube-proxy beside it or on PATH")
     return [
-        *(str(programs.proxy), "--proxy-mode=nftables", f"--kubeconfig={kubeconfig}"),
+        *(str(programs.proxy), f"--proxy-mode={mode}", f"--kubeconfig={kubeconfig}"),
         *(f"--hostname-override={node}", *_CONNTRACK),
     ]
 

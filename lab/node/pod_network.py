@@ -1,14 +1,14 @@
-"""Gives pods of the lab network namespaces of their own, as a CNI plugin does, for tests of egress traffic.
+"""Gives pods of the lab network namespaces of their own, as a CNI plugin does.
 
 Node N has the ranges 10.244.N.0/24 and fd00:244:N::/64, and routes to those of the other nodes.  It
-masquerades what its pods send to other hosts than pods and nodes.  No program runs in a pod: the tests open
-sockets in it.  The pods have Pod objects, but are in no EndpointSlice.
+masquerades what its pods send to other hosts than pods and nodes.  The pods have Pod objects.  The caller
+starts programs or opens sockets in them, and decides whether they are in an EndpointSlice.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from lab.errors import LabError
@@ -164,11 +164,30 @@ class PodNetwork:
         """Write the addresses of a pod to the API, as its kubelet does."""
         self._api.merge(f"{PODS}/{pod.name}/status", {"status": running_status(pod.addresses)})
 
-    def remove(self, pod: Pod) -> None:
+    def report_ready(self, pod: Pod) -> None:
+        conditions = [{"type": each, "status": "True"} for each in ("PodReadyToStartContainers", "Ready")]
+        self._api.merge(f"{PODS}/{pod.name}/status", {"status": {"conditions": conditions}})
+
+    def unplug(self, pod: Pod) -> None:
+        """Take a pod's network away.  The API keeps its addresses."""
         if pod in self._plugged:
             if self._lan.is_on(pod.node):
                 netns.ip(self._lan.nodes[pod.node].netns, f"link delete {pod.interface}")
             netns.delete(pod.netns)
             self._plugged.remove(pod)
+
+    def restart(self, pod: Pod) -> Pod:
+        """Give a pod a new network with its node's next addresses, as after a reboot.  It is not ready."""
+        self.unplug(pod)
+        number = max(each.number for each in self.all.values() if each.node == pod.node) + 1
+        if number not in _NUMBERS:
+            raise LabError(f"{pod.node} has no address for another pod")
+        pod = self.all[pod.name] = replace(pod, number=number)
+        self.plug_in(pod)
+        self.report(pod)
+        return pod
+
+    def remove(self, pod: Pod) -> None:
+        self.unplug(pod)
         self._api.request("DELETE", f"{PODS}/{pod.name}?gracePeriodSeconds=0")
         del self.all[pod.name]
