@@ -29,6 +29,7 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lab.comparison import keepalived
+from lab.errors import LabError
 from lab.host import netns, run_directory
 from lab.host.process import Processes
 from lab.host.run_directory import Run
@@ -42,7 +43,9 @@ SCENARIOS: Final = ("power-off", "kill-api", "kill", "stop", "cut")
 SLOW: Final = 0.5
 """A request that takes longer counts as part of the outage: its first packet was lost."""
 OBSERVED: Final = {"power-off": 5.0, "kill-api": 3.0, "kill": 5.0, "stop": 3.0, "cut": 5.0}
-"""Seconds after each fault for which the requests count.  More for keepalived, which needs longer."""
+"""Seconds after each fault for which the requests count, at least.  More for keepalived, which is slower."""
+RECOVERY: Final = 1.0
+"""Seconds for which all requests must have been good, before an outage counts as ended."""
 WARM_UP: Final = 100
 """Number of requests before the first fault."""
 SAMPLE_INTERVAL: Final = 0.005
@@ -198,6 +201,7 @@ class Bench:
         self._break(scenario, owner)
         observed = OBSERVED[scenario] * (1 if self._system == "crier" else 2)
         await trio.sleep(observed)
+        await self._wait_for_recovery(at)
         before_end = time.monotonic()
         self._mend(scenario, owner)
         healed = await self._steady() if scenario == "cut" else ""
@@ -214,6 +218,17 @@ class Bench:
             "new_owner_after": self._until(lambda nodes: bool(nodes - {owner}), at),
             "owner_after_cut": healed,
         }
+
+    async def _wait_for_recovery(self, at: float) -> None:
+        """Wait until the outage since `at` has ended.  Raises LabError if it does not."""
+        while True:
+            lines = self._ended("request", at)
+            bad_until = max((line["ended"] for line in lines if _is_bad(line)), default=at)
+            if any(line["began"] > bad_until + RECOVERY for line in lines):
+                return
+            if time.monotonic() > at + PATIENCE:
+                raise LabError(f"the API server is still down after {PATIENCE:g} s")
+            await trio.sleep(0.1)
 
     def _lines(self, kind: str, since: float, until: float) -> list[dict[str, Any]]:
         return [line for line in self._requests if line["kind"] == kind and since <= line["began"] <= until]

@@ -42,6 +42,7 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lab import kube
+from lab.application.outages import Duration, summarize
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
 from lab.host import run_directory
@@ -175,6 +176,7 @@ class Stage:
 def measure(cluster: Cluster, addresses: list[str], seconds: float, count: int) -> subprocess.Popen[str]:
     """Start the client for one run.  It writes a line when the event may begin, and waits for one."""
     command = [sys.executable, str(Path(__file__).parent / "open_connections.py"), "--runs", "1"]
+    command += ["--limit", "10"]  # the lab never drops a dead node's pods, so an outage may not end
     command += ["--count", str(count), "--seconds", str(seconds), "echo begin >&2; read answer"]
     client = ["ip", "netns", "exec", cluster.lan.client.netns, *command, *addresses]
     pipe = subprocess.PIPE
@@ -215,20 +217,21 @@ async def play(cluster: Cluster, options: argparse.Namespace) -> None:
                 f"{result['open']} ended {result['reasons'] or ''}, {result['elsewhere']} elsewhere "
                 f"{elsewhere or ''}, "
                 f"last reset after {result['last_reset']} s, pause {result['pause']} s, "
-                f"{result['failed']} new ones failed until {result['outage']} s, event {took:.1f} s, "
-                f"load {result['load']}",
+                f"{result['failed']} new ones failed until "
+                f"{Duration(result['outage'], result['still_down'])}, "
+                f"event {took:.1f} s, load {result['load']}",
                 flush=True,
             )
             if following != "undrain":
                 await stage.undo(event)
     for event, all_runs in results.items():
         ended = [sum(result["ended"].values()) for result in all_runs]
-        outages = [result["outage"] for result in all_runs]
+        outages = [Duration(result["outage"], result["still_down"]) for result in all_runs]
         elsewhere = max(result["elsewhere"] for result in all_runs)
         pause = max(result["pause"] for result in all_runs)
         print(
             f"{event}, {len(all_runs)} runs: {median(ended):g} / {max(ended)} of {options.count * 4} ended, "
-            f"{elsewhere} elsewhere, new connections fail for {median(outages):.2f} / {max(outages):.2f} s, "
+            f"{elsewhere} elsewhere, new connections fail for {summarize(outages)}, "
             f"longest pause {pause} s, last reset after {max(result['last_reset'] for result in all_runs)} s"
         )
 

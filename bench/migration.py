@@ -22,6 +22,7 @@ import trio
 
 from lab.cluster import ClusterSettings, Programs, our_programs
 from lab.comparison import metallb
+from lab.errors import LabError
 from lab.kube import programs as kube_programs
 from lab.services import CATALOGUE
 from tests.e2e.migration.stage import Stage, open_stage
@@ -61,6 +62,8 @@ async def replace(stage: Stage, node: str, programs: Programs, name: str, totals
     await trio.sleep(SETTLE)
     owners = await stage.owners()
     for address, record in (await stage.records(since)).items():
+        if not (record.arp_requests.recovered and record.probes.recovered):
+            raise LabError(f"{address} is still down {SETTLE:g} s after {node} has changed to {name}")
         totals.shared.append(record.arp_requests.shared)
         totals.silent.append(record.arp_requests.outage)
         totals.lost += record.probes.lost

@@ -1,13 +1,17 @@
 #!/usr/bin/env python3
 """Measures how many open connections end, and how long new ones fail, while a command runs again and again.
 
-    bench/open_connections.py [--count 300] [--runs 20] [--seconds 8] [--then 'crier undrain node-1']
+    bench/open_connections.py [--count 300] [--runs 20] [--seconds 8] [--limit 120]
+                              [--then 'crier undrain node-1']
                               'crier drain node-1' 192.0.2.200:80 [2001:db8::200]:80
 
 Keeps `--count` HTTP connections open to each address, and sends a request on each twice a second.  Opens new
-connections to the addresses in turn.  A run lasts until `--seconds` after the command, and until no
-connection waits.  Then the command `--then` runs, ended connections are opened again, and the next run
-begins.  The shell variable RUN has its number.  Needs no packages.
+connections to the addresses in turn.  A run lasts at least until `--seconds` after the command, until new
+connections have worked for a moment, and until no open one waits.  Then the command `--then` runs, ended
+connections are opened again, and the next run begins.  The shell variable RUN has its number.
+
+If new connections still fail `--limit` seconds after the command, the outage is printed as `> N s`, and the
+exit status is 1.  To include Kubernetes' notice of a dead node, use `--seconds 70`.  Needs no packages.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ import math
 import os
 import re
 import subprocess
+import sys
 import time
 from collections import Counter
 from dataclasses import dataclass, field
@@ -32,6 +37,8 @@ NEW_TIMEOUT = 1.0
 CALM = 1.5
 """Seconds before each command in which no connection may end or wait."""
 PATIENCE = 60.0
+RECOVERY = 2.0
+"""Seconds for which all new connections must have worked, before an outage counts as ended."""
 REQUEST = b"GET /hostname HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
@@ -130,6 +137,16 @@ class Client:
                 self.reopen.clear()
                 return
 
+    async def wait_for_recovery(self, limit: float) -> bool:
+        """Wait until new connections work, for at most `limit` seconds.  Return whether they do."""
+        deadline = time.monotonic() + limit
+        # The results of the newest connections are not known yet.
+        while max(self.window.failed, default=-math.inf) > time.monotonic() - NEW_TIMEOUT - RECOVERY:
+            if time.monotonic() > deadline:
+                return False
+            await asyncio.sleep(0.1)
+        return True
+
 
 def split(address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
@@ -152,8 +169,10 @@ async def shell(command: str, run: int) -> None:
     await process.wait()
 
 
-async def measure(options: argparse.Namespace) -> None:
+async def measure(options: argparse.Namespace) -> bool:
+    """Print the results.  Return whether each outage has ended."""
     client = Client(options.addresses, options.count)
+    has_always_recovered = True
     ended, pauses, outages = [], [], []
     tasks = [
         asyncio.create_task(client.keep_open(address, number))
@@ -167,7 +186,9 @@ async def measure(options: argparse.Namespace) -> None:
         begin = time.monotonic()
         await shell(options.command, run)
         took = time.monotonic() - begin
-        await asyncio.sleep(options.seconds)
+        await asyncio.sleep(options.seconds + NEW_TIMEOUT)
+        has_recovered = await client.wait_for_recovery(options.limit - options.seconds)
+        has_always_recovered &= has_recovered
         while min(client.asked_at.values(), default=math.inf) < time.monotonic() - INTERVAL:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         ended.append(window.ended.total())
@@ -178,29 +199,34 @@ async def measure(options: argparse.Namespace) -> None:
             "reasons": dict(window.reasons), "pause": round(window.longest, 2),
             "failed": len(window.failed), "outage": round(outages[-1], 2), "command": round(took, 1),
             "last_reset": round(max(0.0, window.reset_at - begin), 1), "load": round(os.getloadavg()[0], 1),
+            "still_down": not has_recovered,
         }  # fmt: skip
         print(json.dumps(result), flush=True)
         if options.then:
             await shell(options.then, run)
-    for name, values, unit in (
-        ("ended", ended, ""), ("longest pause", pauses, " s"), ("new connections fail for", outages, " s"),
-    ):  # fmt: skip
+    for name, values, unit in (("ended", ended, ""), ("longest pause", pauses, " s")):
         print(f"{name}: median {median(values):.2f}{unit}, worst {max(values):.2f}{unit}")
+    if has_always_recovered:
+        print(f"new connections fail for: median {median(outages):.2f} s, worst {max(outages):.2f} s")
+    else:
+        print(f"new connections fail for: worst > {max(outages):.2f} s, still down at the end of the watch")
     for task in tasks:
         task.cancel()
+    return has_always_recovered
 
 
-def main() -> None:
+def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("command", help="shell command")
     parser.add_argument("addresses", nargs="+", metavar="ADDRESS:PORT")
     parser.add_argument("--count", type=int, default=300, help="open connections to each address")
     parser.add_argument("--rate", type=int, default=50, help="new connections a second, in all")
     parser.add_argument("--runs", type=int, default=20)
-    parser.add_argument("--seconds", type=float, default=8.0, help="time to wait after the command")
+    parser.add_argument("--seconds", type=float, default=8.0, help="shortest watch after the command")
+    parser.add_argument("--limit", type=float, default=120.0, help="longest watch after the command")
     parser.add_argument("--then", help="shell command after each run, which is not measured")
-    asyncio.run(measure(parser.parse_args()))
+    return 0 if asyncio.run(measure(parser.parse_args())) else 1
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
