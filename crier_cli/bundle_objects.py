@@ -28,6 +28,7 @@ from crier.kube.model import (
     node,
     node_facts,
     node_report,
+    proxies,
     service,
     states,
 )
@@ -84,6 +85,7 @@ _FURTHER_ANNOTATIONS: Final[Mapping[str, AbstractSet[str]]] = {
 """By kind, the annotations that Crier reads beside those in its table."""
 _LABELS: Final = {
     *_list_own_names("LABEL"),
+    *proxies.LABEL_KEYS,
     *(endpoints.SERVICE_LABEL, node.EXCLUDE_LABEL, "kubernetes.io/hostname", "topology.kubernetes.io/zone"),
 }
 """The labels that Crier reads even if no selector names them."""

@@ -21,6 +21,8 @@ class StepName(StrEnum):
     DHCP = "dhcp"
     CONFIGURATION = "configuration"
     ENDPOINTS = "endpoints"
+    PROXY = "proxy"
+    """Whether the Service's pods count as a proxy, whose connections to a dead pod go to another one."""
     LAYER2 = "layer 2"
     """Which nodes may announce the Service by ARP or NDP (its candidates)."""
     BGP = "bgp"

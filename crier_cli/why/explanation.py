@@ -182,7 +182,9 @@ def choose_steps(explanation: Explanation) -> list[Step]:
     # Of several steps with one name, show only the last, which is the nearest to the client.
     last_by_name = {step.step: step for step in steps if step.state in ("ok", "skipped")}
     main = [last_by_name[name] for name in MAIN_STEPS if name in last_by_name]
-    chosen = [*failed, *warnings, *main][: max(MAX_STEPS, len(failed))]
+    # Only the step of a proxy has a grade.  That an ordinary Service is none can wait for the long form.
+    proxy = [step for step in steps if step.step == StepName.PROXY and step.grade]
+    chosen = [*failed, *warnings, *proxy, *main][: max(MAX_STEPS, len(failed))]
     return [step for step in steps if step in chosen] + egress_steps
 
 

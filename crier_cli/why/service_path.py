@@ -46,13 +46,15 @@ from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, step_finding
 from crier.diagnosis.observer import find_skip_reason
 from crier.diagnosis.obstacles import explain_no_candidate
+from crier.diagnosis.scales import Severity
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.speaker_documents import Connection
-from crier.kube.model.annotations import LOAD_BALANCER_IPS
+from crier.kube.model.annotations import LOAD_BALANCER_IPS, PROXY_ANNOTATION
 from crier.kube.model.endpoints import find_usable_endpoints, has_usable_endpoint
+from crier.kube.model.proxies import counts_as_proxy, find_product
 from crier.kube.model.service import Service
 from crier.ops.text import format_ranges, short_list
 from crier_cli.common.election import elect
@@ -216,6 +218,7 @@ class ServicePath:
                 yield replace(fault, severity="warning", check=StepName.CONFIGURATION)
         if self.addresses:
             yield self._describe_endpoints()
+            yield from self._describe_proxy()
             yield from self._describe_node_addresses()
             yield from self._describe_layer2()
             yield from self._describe_bgp()
@@ -246,6 +249,25 @@ class ServicePath:
         requested = self.service.metallb_annotation(LOAD_BALANCER_IPS) or self.service.load_balancer_ip
         evidence = f"it requests {requested}" if requested else ""
         return replace(cause, check=StepName.ALLOCATION, about="", evidence=evidence)
+
+    def _describe_proxy(self) -> Iterator[Finding]:
+        """Say whether the Service counts as a proxy, if that makes a difference to some speaker."""
+        detours = (each.detour for each in self.cluster.speaker_reports.values() if each.detour)
+        if not any(each.has_gossip and each.for_vips and each.in_cluster for each in detours):
+            return
+        product = find_product(self.service.labels)
+        is_proxy = counts_as_proxy(self.service.labels, self.service.annotations)
+        if is_proxy != bool(product):
+            why = f"it has the annotation {PROXY_ANNOTATION}"
+        elif product:
+            why = f"it has the label of {product}"
+        else:
+            why = f"it has no label of a known ingress controller or a Gateway, nor {PROXY_ANNOTATION}=true"
+        verdict = (
+            "counts as a proxy, whose connections to a dead pod may go to another" if is_proxy else "no proxy"
+        )
+        severity: Severity = "note" if is_proxy or product else "ok"
+        yield step_finding(StepName.PROXY, severity, f"{verdict}: {why}", grade="seen")
 
     def _describe_endpoints(self) -> Finding:
         if self.has_egress_but_no_pod:

@@ -57,18 +57,26 @@ _LabelsWire: Final = msgspec.defstruct(
 _DECODER: Final = msgspec.json.Decoder(_LabelsWire | None)
 
 
-def find_product(labels: msgspec.Raw) -> str:
-    """Return the proxy to which the JSON of a Service's labels points, or "".  Raises DecodeError."""
+def _decode_labels(labels: msgspec.Raw) -> dict[str, str]:
     decoded = wire.decode(_DECODER, labels)
     if decoded is None:
-        return ""
-    found = {key: value for name, key in _FIELDS.items() if (value := getattr(decoded, name)) is not None}
+        return {}
+    return {key: value for name, key in _FIELDS.items() if (value := getattr(decoded, name)) is not None}
+
+
+def find_product(labels: Mapping[str, str]) -> str:
+    """Return the name of the proxy to which a Service's labels point, or ""."""
     for product in _PRODUCTS:
-        if all(key in found and value in (None, found[key]) for key, value in product.labels.items()):
+        if all(key in labels and value in (None, labels[key]) for key, value in product.labels.items()):
             return product.name
     return ""
 
 
-def is_proxy(labels: msgspec.Raw, annotations: Mapping[str, str]) -> bool:
+def counts_as_proxy(labels: Mapping[str, str], annotations: Annotations) -> bool:
     """Return whether a LoadBalancer Service is a proxy.  Its annotation overrides its labels."""
-    return read_value(cast("Annotations", annotations), PROXY_ANNOTATION, default=bool(find_product(labels)))
+    return read_value(annotations, PROXY_ANNOTATION, default=bool(find_product(labels)))
+
+
+def is_proxy(labels: msgspec.Raw, annotations: Mapping[str, str]) -> bool:
+    """Do the same as `counts_as_proxy`, for the JSON of the labels.  Raises DecodeError."""
+    return counts_as_proxy(_decode_labels(labels), cast("Annotations", annotations))
