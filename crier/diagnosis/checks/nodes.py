@@ -86,18 +86,36 @@ def drains(survey: Survey) -> Iterator[Finding]:
 
 @check("dead-nodes")
 def pods_are_avoided(survey: Survey) -> Iterator[Finding]:
-    """Report the nodes whose pods get no new connections for VIPs, although Kubernetes calls them ready."""
+    """Report the nodes whose pods get no new connections, and through which nodes if the speakers differ."""
     nodes, services = sorted(survey.avoided_nodes), sorted(survey.avoiding_services)
-    if nodes:
-        yield Finding(
-            "warning",
-            f"new connections avoid the pods on {short_list(nodes)}",
-            Remedy("this ends when the node is back, or when Kubernetes has noticed its failure"),
-            (*make_subjects("Service", *services), *make_subjects("Node", *nodes)),
-            grade="seen",
-            evidence="the speakers find the node silent, hanging or rebooting, but it still has ready"
-            f" endpoints of {short_list(services)}",
-        )
+    if not nodes:
+        return
+    living = {
+        name: document
+        for name, document in survey.cluster.speaker_reports.items()
+        if name not in survey.avoided_nodes or document.avoided_pods.nodes
+    }
+    avoiding = {name: document for name, document in living.items() if document.avoided_pods.nodes}
+    through = "" if len(avoiding) == len(living) else f" through {short_list(sorted(avoiding))}"
+    evidence = ["the speakers find the node silent, hanging or rebooting"]
+    if services:
+        evidence.append(f"it has pods of {short_list(services)}")
+    # An older speaker has no such settings, and does none of this.
+    detours = [document.detour for document in avoiding.values() if document.detour]
+    if len(detours) == len(avoiding):
+        if all(each.in_cluster for each in detours):
+            evidence.append(
+                "with kube-proxy this includes ClusterIPs, and after the hiccup time proxies' connections"
+            )
+        evidence.append(f"open flows end after {max(each.connection_wait for each in detours)} s")
+    yield Finding(
+        "warning",
+        f"new connections{through} avoid the pods on {short_list(nodes)}",
+        Remedy("this ends when the node is back, or soon after Kubernetes has noticed its failure"),
+        (*make_subjects("Service", *services), *make_subjects("Node", *nodes)),
+        grade="seen",
+        evidence="; ".join(evidence),
+    )
 
 
 @check("pod-failover")

@@ -8,6 +8,7 @@ each other by gossip.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from functools import cached_property
 
@@ -48,8 +49,21 @@ class Survey:
         self.pools = pool_lines(cluster.read_part)
         avoided = [document.avoided_pods for document in cluster.speaker_reports.values()]
         self.avoided_nodes = {node for each in avoided for node in each.nodes}
-        self.avoiding_services = {service for each in avoided for service in each.services}
-        """The dead nodes whose pods get no new connections from the speakers, and the pods' Services."""
+        """The dead nodes to whose pods some speaker sends no new connections."""
+
+    @cached_property
+    def avoiding_services(self) -> AbstractSet[str]:
+        """The Services whose dead pods are avoided by every node that gets the packets of their VIPs."""
+        by_node = {
+            node: frozenset(document.avoided_pods.services)
+            for node, document in self.cluster.speaker_reports.items()
+            if node not in self.avoided_nodes
+        }
+        services = set[str]().union(*by_node.values())
+        for vip in self.vips if services else ():
+            for node in by_node.keys() & {*vip.answering, *vip.serving_nodes}:
+                services -= set(vip.services) - by_node[node]
+        return services
 
     @cached_property
     def pool_index(self) -> PoolIndex:

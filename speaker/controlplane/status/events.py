@@ -101,11 +101,13 @@ def kube_proxy(node: str, problem: str) -> Event:
     return Event(about, "Warning", "KubeProxyFailed", message)
 
 
-def pods_avoided(node: str) -> Event:
-    """Return the event which says that the speakers avoid a node's pods."""
+def pods_avoided(node: str, *, in_cluster: bool = False) -> Event:
+    """Return the event which says that the speakers avoid a node's pods.  `in_cluster`: not only for VIPs."""
+    targets = "VIPs and ClusterIPs" if in_cluster else "VIPs"
+    proxies = ", and after the hiccup time those of proxies" if in_cluster else ""
     message = (
-        "the node is silent, hangs or reboots, so new connections to LoadBalancer Services go to the pods on "
-        "other nodes"
+        f"the node is silent, hangs or reboots, so new connections to {targets} go to the pods on other nodes"
+        f"{proxies}; open flows to its pods end after --connection-wait"
     )
     return Event(Reference("v1", "Node", "", node, node), "Warning", "PodsAvoided", message)
 

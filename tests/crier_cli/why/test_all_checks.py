@@ -154,6 +154,15 @@ def test_a_service_works_while_its_pods_on_a_dead_node_are_avoided(monkeypatch: 
         assert "new connections avoid the pods on iris3" in str(build_document("", document))
 
 
+def test_a_service_does_not_count_as_avoiding_dead_pods_unless_its_owner_does() -> None:
+    def report(node: str) -> AvoidedPods:
+        return AvoidedPods(("iris3",), (KEY,)) if node == "iris2" else AvoidedPods()
+
+    state = change_documents(ERRORS["programs.speakers"](), avoided_pods=report)
+    assert command.explain(state, state.services[KEY], {}, []).verdict != "works"
+    assert "new connections through iris2 avoid the pods on iris3" in str(build_document("", overview(state)))
+
+
 def replace_check(
     rule: DeclaredCheck, subjects: tuple[Subject, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
