@@ -157,7 +157,7 @@ DEAD_NODES: Final = FeatureEntry(
     "avoidance of dead nodes",
     "dead_nodes.feature:DeadNodeAvoidance",
     is_configured=lambda situation: situation.settings.avoid_dead_nodes and situation.settings.membership,
-    safe_state="this node sends new connections to a dead node's pods until Kubernetes notices its death",
+    safe_state="this node sends connections to a dead node's pods until Kubernetes notices its death",
 )
 # Reports dead nodes, so that their pods leave the Services within seconds.
 POD_FAILOVER: Final = FeatureEntry(

@@ -222,7 +222,13 @@ class Settings(CommonSettings):
         "--avoid-dead-nodes",
         env="CRIER_AVOID_DEAD_NODES",
         default=True,
-        help="send new connections for VIPs past a dead node's pods, before Kubernetes notices its death",
+        help="send connections past a dead node's pods, before Kubernetes notices its death",
+    )
+    avoid_dead_nodes_in_cluster: bool = flags.switch(
+        "--avoid-dead-nodes-in-cluster",
+        env="CRIER_AVOID_DEAD_NODES_IN_CLUSTER",
+        default=True,
+        help="do that also for ClusterIPs and for the backends of ingress controllers; false: only for VIPs",
     )
     metallb_election: bool = flags.switch(
         "--metallb-election",
@@ -243,7 +249,6 @@ class Settings(CommonSettings):
         default=5,
         minimum=0,
         maximum=3600,
-        needs="--keep-connections",
         help="seconds for which open connections wait for a silent node, before they are reset",
     )
     planned_moves: bool = flags.switch(

@@ -67,7 +67,11 @@ class Mirror(Generic[T]):
         self.merge: Callable[[T, T], T] | None = None
         """If set, it gets each new version of an object and the stored one, and returns what to store."""
         self.is_wanted: Callable[[T], bool] = lambda _: True
-        """An object enters the copy only once this returns True for it.  It then stays until its deletion."""
+        """An object enters `objects` once this returns True for it, and then stays until its deletion."""
+        self.unwanted: dict[str, T] | None = None
+        """If set, it keeps all other objects.  Their changes are not reported."""
+        self.reports_all = False
+        """If True, all changes are reported at once, also of `unwanted` objects and those that can wait."""
         self.can_wait: Callable[[T], bool] | None = None
         """If set, the watch's thread asks it whether an object's changes may wait until `take_changes`."""
         self.synced = False
@@ -149,7 +153,7 @@ class Mirror(Generic[T]):
             return False
         self._deferred.extend(changes)  # first, because the answer can change at any moment
         versions = (each for change in changes for each in (change.object, self._objects.get(change.key)))
-        return all(self.can_wait(each) for each in versions if each is not None)
+        return not self.reports_all and all(self.can_wait(each) for each in versions if each is not None)
 
     def apply_deferred(self) -> bool:
         return sum(self.apply(self._deferred.popleft()) for _ in range(len(self._deferred))) > 0
@@ -169,12 +173,16 @@ class Mirror(Generic[T]):
             return self._set_error(change.key, change.error)
         if change.object is None:  # the object was deleted
             self._remember_deleted(change.key)
-        had_error = self._errors.pop(change.key, None) is not None
+        is_different = self._errors.pop(change.key, None) is not None
         new, old = change.object, self._objects.get(change.key)
         if self.merge is not None and new is not None and old is not None:
             new = self.merge(new, old)
-        if new == old or (old is None and new is not None and not self.is_wanted(new)):
-            return had_error
+        if old is None:
+            unwanted = new if new is not None and not self.is_wanted(new) else None
+            is_different |= self._store_unwanted(change.key, unwanted)
+            new = new if unwanted is None else None
+        if new == old:
+            return is_different
         if new is None:
             del self._objects[change.key]
         else:
@@ -182,6 +190,15 @@ class Mirror(Generic[T]):
         if self._changes is not None:
             self._changes.setdefault(change.key, received_at)
         return True
+
+    def _store_unwanted(self, key: str, new: T | None) -> bool:
+        """Store or remove an object that is not wanted.  Return True if that must be reported."""
+        if self.unwanted is None:
+            return False
+        old = self.unwanted.pop(key, None)
+        if new is not None:
+            self.unwanted[key] = new
+        return self.reports_all and new != old
 
     def record_response(self, response: bytes) -> None:
         """Apply the object that the API has returned for a write of this program.
@@ -216,7 +233,7 @@ class Mirror(Generic[T]):
 
     def remove_except(self, keys: set[str], *, received_at: float = 0.0) -> bool:
         """Remove all objects whose keys are not in `keys`. Return True if there were any."""
-        missing = (self._objects.keys() | self._errors.keys()) - keys
+        missing = {*self._objects, *self._errors, *(self.unwanted or ())} - keys
         removed = [self.apply(Change(key, None), received_at=received_at) for key in missing]
         self._deleted.clear()
         self._versions = {key: version for key, version in self._versions.items() if key in keys}

@@ -45,9 +45,10 @@ _TUPLE_LAYOUTS: Final = {4: struct.Struct("!8x4s4x4s8xB7xH6xH"), 6: struct.Struc
 """The fields of a `FlowTuple`, between the headers of their attributes."""
 _RECEIVE_TIMEOUT: Final = 5.0
 
+TCP_SYN_SENT: Final = 1
 TCP_TIME_WAIT: Final = 7
 TCP_CLOSE: Final = 8
-"""Two values of `Entry.tcp_state`."""
+"""Three values of `Entry.tcp_state`."""
 
 
 class FlowTuple(NamedTuple):
@@ -131,6 +132,13 @@ def peek_original_source(body: bytes, version: int) -> bytes:
 
 def peek_original_destination(body: bytes, version: int) -> bytes:
     return _peek_destination(body, _NFGENMSG.size, _ADDRESS_SIZES[version])
+
+
+def peek_reply_source(body: bytes, version: int) -> bytes:
+    """Return the address from which replies come: the flow's destination after DNAT."""
+    (original_length,) = _ATTRIBUTE_LENGTH.unpack_from(body, _NFGENMSG.size)
+    start = _NFGENMSG.size + original_length + _SOURCE_OFFSET
+    return body[start : start + _ADDRESS_SIZES[version]]
 
 
 def peek_reply_destination(body: bytes, version: int) -> bytes:

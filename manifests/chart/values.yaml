@@ -204,8 +204,10 @@ speaker:
   optionalMoves: true
   # Test a node whose clients fail, and move an address that fails only through that node. Firewalls and rate limits can mislead it.
   servingTests: false
-  # send new connections for VIPs past a dead node's pods, before Kubernetes notices its death; needs netAdmin
+  # send connections past a dead node's pods, before Kubernetes notices its death; needs netAdmin
   avoidDeadNodes: true
+  # do that also for ClusterIPs and for the backends of ingress controllers; false: only for VIPs
+  avoidDeadNodesInCluster: true
   # target for the time from a node's failure until others take its VIPs, 10ms to 10s; below 100ms it needs keepConnections
   failoverTime: 100ms
   # for how long a node may be silent before its pods become unready, or a takeover may reset its connections, 0s to 10s

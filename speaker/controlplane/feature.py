@@ -23,7 +23,7 @@ from crier.inspect.port_clients import Port
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.model.bgppeer import BgpPeerObject
-from crier.kube.model.endpoints import EndpointNodes
+from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import PoolObject, ResolvePools
@@ -71,6 +71,10 @@ class ClusterObjects(Protocol):
     @property
     def slices(self) -> Watched[EndpointNodes]: ...
     @property
+    def api_endpoints(self) -> Watched[EndpointSlice]:
+        """The EndpointSlices of the API servers."""
+
+    @property
     def pools(self) -> Watched[PoolObject]: ...
     @property
     def bgp_peers(self) -> Watched[BgpPeerObject]: ...
@@ -90,6 +94,12 @@ class ClusterObjects(Protocol):
 
     def speaker_nodes(self) -> frozenset[str]:
         """Return the nodes that have a speaker, also if it has not started yet."""
+
+    def copy_all_services(self) -> dict[str, Service]:
+        """Return `services`, and with `--avoid-dead-nodes-in-cluster` also all other Services."""
+
+    def follow_all_services(self, *, is_needed: bool) -> None:
+        """Bring `slices` up to date, and say whether a change of any Service's pods must cause a plan."""
 
 
 class BgpRoutes(Protocol):

@@ -132,6 +132,7 @@ class DataPlaneCore:
         self.peer_protocol = PeerProtocol(self.ownership, self.peers)
         # `rng` may cost a system call for each number, and the self-checks shuffle all VIPs.
         fast_rng = random.Random(rng.getrandbits(64))
+        self._start_id = fast_rng.getrandbits(32)
         self.self_checks = SelfChecks(
             self.ownership,
             self.peers,
@@ -453,6 +454,7 @@ class DataPlaneCore:
             # The LANs on which this node's ARP replies get lost, and those on which it gets none either.
             unheard=self.self_checks.own_node.faulty_networks,
             cut_off=self.self_checks.own_node.cut_off_networks,
+            start_id=self._start_id,
         )
         self.peers.own_link_hiccups = self.own.link_hiccups.given_up
         if metadata != self.own.metadata:

@@ -193,3 +193,8 @@ def _addresses(status: _StatusWire, kind: str) -> tuple[str, ...]:
 def _read_next_hops(annotations: Mapping[str, str]) -> tuple[str, ...]:
     texts = filter(None, map(annotations.get, _CALICO_ADDRESSES))
     return tuple(text.partition("/")[0][:_MAX_ADDRESS_TEXT] for text in texts)
+
+
+def list_addresses(node: Node | None) -> tuple[str, ...]:
+    """Return the internal and the external IP addresses of a Node; none if the Node is unknown."""
+    return node.internal_ips + node.external_ips if node else ()

@@ -29,6 +29,7 @@ from crier.kube.model.annotations import read_value
 from crier.kube.model.avoided_nodes import AvoidedNode, parse_avoided
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.field_managers import is_pinned_by_user, list_managers
+from crier.kube.model.proxies import is_proxy
 from crier.kube.model.ready_pods import hash_port
 from crier.kube.model.wire import NO_LABELS, Namespaced, select_labels
 
@@ -47,6 +48,7 @@ class _SpecWire(msgspec.Struct, frozen=True, rename="camel"):
     type: str | None = None
     load_balancer_class: str | None = None
     external_traffic_policy: str | None = None
+    internal_traffic_policy: str | None = None
     load_balancer_ip: str | None = msgspec.field(default=None, name="loadBalancerIP")
     cluster_ip: str | None = msgspec.field(default=None, name="clusterIP")
     cluster_ips: tuple[str, ...] | None = msgspec.field(default=None, name="clusterIPs")
@@ -154,6 +156,7 @@ class Service(Namespaced):
     """`IPv4`, `IPv6` or both. The first one is the primary family."""
     ip_family_policy: str = "SingleStack"
     external_traffic_policy: str = "Cluster"
+    internal_traffic_policy: str = "Cluster"
     external_ips: tuple[str, ...] = ()
     """Further addresses of the Service. Some programs request the address of the load balancer here."""
     session_affinity: str = "None"
@@ -174,7 +177,9 @@ class Service(Namespaced):
     port_hashes: bytes = b""
     """For speakers: `hash_port` of each of the `ports` in 64 bits, which takes less memory than its name."""
     has_other_proxy: bool = False
-    """For speakers: True if kube-proxy ignores its VIPs, because of a label or of their `ipMode`."""
+    """For speakers: True if a label tells kube-proxy to ignore the Service."""
+    is_proxy: bool = False
+    """True for the LoadBalancer Service of an ingress controller or a Gateway.  Not for the controller."""
     unshared_ports: tuple[ServicePort, ...] = ()
     """`decode_for_controller` puts the ports here instead if the Service does not share its address.  Then
     they only decide whether the Service may have a node's own address."""
@@ -309,6 +314,7 @@ class Service(Namespaced):
                 for port in _decode_ports(spec)
             ),
             tcp_ports=_list_tcp_ports(spec),
+            is_proxy=spec.type == "LoadBalancer" and is_proxy(meta.labels, meta.annotations or {}),
             labels=wire.decode(_LABELS, meta.labels) or NO_LABELS,
             annotations=known_annotations.keep_declared_and_ineffective(meta.annotations) or NO_LABELS,
         )
@@ -321,25 +327,26 @@ class Service(Namespaced):
 
         A change of any other field, such as the resourceVersion, gives an equal result and causes no work.
 
-        `with_ports` also keeps the ports and the source ranges.  Speakers need them only to keep
-        connections open when an address moves, and to avoid the pods of dead nodes.
+        `with_ports` also keeps the ports, the cluster IPs and the source ranges.  Speakers need them only to
+        keep connections open when an address moves, and to avoid the pods of dead nodes.
         `with_history` keeps the last moves, for the status page.
         """
         meta, spec, status = _decode(data)
         if spec.type != "LoadBalancer":
-            return cls(namespace=meta.namespace, name=meta.name, type=sys.intern(spec.type or "ClusterIP"))
+            service = cls(
+                namespace=sys.intern(meta.namespace),
+                name=meta.name,
+                type=sys.intern(spec.type or "ClusterIP"),
+            )
+            return _add_frontends(service, meta, spec) if with_ports else service
         has_egress = known_annotations.EGRESS_ANNOTATION in (meta.annotations or ())
-        service = _decode_bounded_fields(meta, spec, status)
-        ports = _decode_ports(spec) if with_ports else ()
+        service = replace(_decode_bounded_fields(meta, spec, status), cluster_ips=())
         return replace(
-            service,
-            cluster_ips=(),
+            _add_frontends(service, meta, spec) if with_ports else service,
             selector=_limit_selector(spec.selector or NO_LABELS) if has_egress else NO_LABELS,
             history=service.history if with_history else "",
             resource_version="",
-            ports=_intern_ports(ports),
-            port_hashes=array("q", (hash_port(port.name, port.protocol) for port in ports)).tobytes(),
-            has_other_proxy=_has_proxy_label(meta) or bool(service.proxied_ips),
+            is_proxy=is_proxy(meta.labels, meta.annotations or {}),
             source_ranges=_limit_ranges(spec) if with_ports else (),
             tcp_ports=_list_tcp_ports(spec),
             labels=_select(meta, labels),
@@ -416,6 +423,20 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         history=(meta.annotations or {}).get(move_history.MOVES_ANNOTATION, "")[: move_history.MAX_LENGTH],
         resource_version=meta.resource_version,
         created=meta.creation_timestamp,
+    )
+
+
+def _add_frontends(service: Service, meta: _MetaWire, spec: _SpecWire) -> Service:
+    """Return a Service with the fields from which kube-proxy makes the rules for its cluster IPs."""
+    ports = _decode_ports(spec)
+    return replace(
+        service,
+        cluster_ips=_list_cluster_ips(spec),
+        internal_traffic_policy=sys.intern(spec.internal_traffic_policy or "Cluster"),
+        session_affinity=sys.intern(spec.session_affinity or "None"),
+        ports=_intern_ports(ports),
+        port_hashes=array("q", (hash_port(port.name, port.protocol) for port in ports)).tobytes(),
+        has_other_proxy=_has_proxy_label(meta),
     )
 
 

@@ -1,14 +1,15 @@
 """Encodes the netlink attributes of nftables, whose numbers are big-endian.
 
-Each function returns one attribute of the type `kind`, an `NFTA_*` constant of linux/netfilter/nf_tables.h.
+Each encoder returns one attribute of the type `kind`, an `NFTA_*` constant of linux/netfilter/nf_tables.h.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final
 
-from crier.net.netlink import encode_attribute
+from crier.net.netlink import attributes, encode_attribute
 
 NLA_F_NESTED: Final = 0x8000
 NFTA_LIST_ELEM: Final = 1
@@ -43,3 +44,8 @@ def data(kind: int, value: bytes) -> bytes:
 def verdict(kind: int, code: Verdict, chain: str = "") -> bytes:
     target = text(NFTA_VERDICT_CHAIN, chain) if chain else b""
     return nest(kind, nest(NFTA_DATA_VERDICT, number(NFTA_VERDICT_CODE, code), target))
+
+
+def find_nested(encoded: bytes, kind: int) -> Iterator[bytes]:
+    """Yield the values of the attributes of one type."""
+    return (value for each, value in attributes(encoded) if each & ~NLA_F_NESTED == kind)

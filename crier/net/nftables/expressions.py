@@ -33,6 +33,7 @@ NFTA_NAT_TYPE, NFTA_NAT_FAMILY, NFTA_NAT_REG_ADDR_MIN = 1, 2, 3
 NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_REG_PROTO_MAX = 5, 6
 NFTA_NG_DREG, NFTA_NG_MODULUS, NFTA_NG_TYPE = 1, 2, 3
 NFTA_PAYLOAD_DREG, NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_OFFSET, NFTA_PAYLOAD_LEN = 1, 2, 3, 4
+NFTA_REJECT_TYPE, NFT_REJECT_TCP_RST = 1, 1
 NFTA_RT_DREG, NFTA_RT_KEY = 1, 2
 
 NFT_REG_VERDICT, NFT_REG_1, NFT_REG_2, NFT_REG_3 = 0, 1, 2, 3
@@ -40,7 +41,7 @@ NFT_REG32_00, NFT_REG32_SIZE = 8, 4
 NFT_CMP_EQ, NFT_CMP_NEQ, NFT_CMP_LT, NFT_CMP_LTE, NFT_CMP_GTE = 0, 1, 2, 3, 5
 NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER = 1, 2
 NFT_CT_STATE, NFT_CT_DIRECTION, NFT_CT_STATUS, NFT_CT_MARK = 0, 1, 2, 3
-NFT_CT_DST_IP, NFT_CT_DST_IP6 = 20, 22
+NFT_CT_PROTO_DST, NFT_CT_DST_IP, NFT_CT_DST_IP6 = 12, 20, 22
 IPS_DST_NAT, NF_CT_STATE_NEW_BIT = 1 << 5, 1 << 3
 NFT_DYNSET_OP_ADD, NFT_DYNSET_OP_UPDATE = 0, 1
 NFT_FIB_RESULT_OIFNAME, NFT_FIB_RESULT_ADDRTYPE, RTN_LOCAL = 2, 3, 2
@@ -129,9 +130,9 @@ def saddr(family: Family) -> bytes:
     return _payload(NFT_PAYLOAD_NETWORK_HEADER, family.saddr_offset, family.size)
 
 
-def daddr(family: Family) -> bytes:
+def daddr(family: Family, register: int = NFT_REG_1) -> bytes:
     """`ip daddr`."""
-    return _payload(NFT_PAYLOAD_NETWORK_HEADER, family.saddr_offset + family.size, family.size)
+    return _payload(NFT_PAYLOAD_NETWORK_HEADER, family.saddr_offset + family.size, family.size, register)
 
 
 def _register_after_address(family: Family) -> int:
@@ -144,6 +145,11 @@ def daddr_l4proto_dport(family: Family) -> bytes:
     register = _register_after_address(family)
     dport = _payload(NFT_PAYLOAD_TRANSPORT_HEADER, _DPORT_OFFSET, 2, register + 1)
     return daddr(family) + meta(Meta.L4PROTO, register) + dport
+
+
+def saddr_daddr(family: Family) -> bytes:
+    """`ip saddr . ip daddr`."""
+    return saddr(family) + daddr(family, _register_after_address(family))
 
 
 def saddr_sport_dport(family: Family) -> bytes:
@@ -162,6 +168,17 @@ def ct_daddr(family: Family, *, reply: bool) -> bytes:
     key = NFT_CT_DST_IP if family.nfproto == NFPROTO_IPV4 else NFT_CT_DST_IP6
     direction = number(NFTA_CT_DIRECTION, reply, size=1)
     return _expression("ct", {NFTA_CT_DREG: NFT_REG_1, NFTA_CT_KEY: key}, direction)
+
+
+def ct_original_daddr_dport(family: Family) -> bytes:
+    """`ct original ip daddr . ct original proto-dst`."""
+    port = {NFTA_CT_DREG: _register_after_address(family), NFTA_CT_KEY: NFT_CT_PROTO_DST}
+    return ct_daddr(family, reply=False) + _expression("ct", port, number(NFTA_CT_DIRECTION, 0, size=1))
+
+
+def ct_original_daddr_dport_daddr(family: Family) -> bytes:
+    """`ct original ip daddr . ct original proto-dst . ip daddr`: the destination before and after DNAT."""
+    return ct_original_daddr_dport(family) + daddr(family, _register_after_address(family) + 1)
 
 
 def fib_oifname(*, source: bool) -> bytes:
@@ -222,6 +239,12 @@ def meta_protocol(family: Family) -> bytes:
 def meta_pkttype_host() -> bytes:
     """`meta pkttype host`."""
     return meta(Meta.PKTTYPE) + eq(bytes([socket.PACKET_HOST]))
+
+
+def iifname(name: str, *, is_prefix: bool = False) -> bytes:
+    """`iifname NAME` or `iifname NAME*`."""
+    key = ifname_key(name)
+    return meta(Meta.IIFNAME) + eq(key.rstrip(b"\0") if is_prefix else key)
 
 
 def meta_l4proto(protocol: int) -> bytes:
@@ -327,6 +350,7 @@ def _verdict(code: Verdict, chain: str = "") -> bytes:
 
 ACCEPT: Final = _verdict(Verdict.ACCEPT)
 DROP: Final = _verdict(Verdict.DROP)
+REJECT_WITH_TCP_RESET: Final = _expression("reject", {NFTA_REJECT_TYPE: NFT_REJECT_TCP_RST})
 
 
 def goto(chain: str) -> bytes:

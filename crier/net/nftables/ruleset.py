@@ -9,13 +9,23 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.net import netlink
-from crier.net.nftables.attributes import NFTA_LIST_ELEM, Verdict, data, nest, number, text, verdict
+from crier.net.nftables.attributes import (
+    NFTA_DATA_VALUE,
+    NFTA_LIST_ELEM,
+    Verdict,
+    data,
+    find_nested,
+    nest,
+    number,
+    text,
+    verdict,
+)
 
 NFNL_SUBSYS_NFTABLES, NFNL_MSG_BATCH_BEGIN, NFNL_MSG_BATCH_END = 10, 16, 17
 NFT_MSG_NEWTABLE, NFT_MSG_GETTABLE, NFT_MSG_DELTABLE = 0, 1, 2
 NFT_MSG_NEWCHAIN, NFT_MSG_DELCHAIN = 3, 5
 NFT_MSG_NEWRULE, NFT_MSG_GETRULE, NFT_MSG_DELRULE = 6, 7, 8
-NFT_MSG_NEWSET, NFT_MSG_NEWSETELEM, NFT_MSG_DELSETELEM = 9, 12, 14
+NFT_MSG_NEWSET, NFT_MSG_NEWSETELEM, NFT_MSG_GETSETELEM, NFT_MSG_DELSETELEM = 9, 12, 13, 14
 NLM_F_CREATE, NLM_F_APPEND = 0x400, 0x800
 
 NFTA_TABLE_NAME, NFTA_TABLE_FLAGS, NFTA_TABLE_HANDLE = 1, 2, 4
@@ -30,7 +40,7 @@ NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_DATA, NFTA_SET_ELEM_FLAGS = 1, 2, 3
 
 NFPROTO_INET, NFPROTO_NETDEV = 1, 5
 NF_NETDEV_INGRESS: Final = 0
-NF_INET_PRE_ROUTING, NF_INET_LOCAL_IN, NF_INET_LOCAL_OUT, NF_INET_POST_ROUTING = 0, 1, 3, 4
+NF_INET_PRE_ROUTING, NF_INET_LOCAL_IN, NF_INET_FORWARD, NF_INET_LOCAL_OUT, NF_INET_POST_ROUTING = range(5)
 NFT_TABLE_F_OWNER: Final = 2
 """The kernel deletes such a table when its netlink socket is closed."""
 NFT_DATA_VERDICT: Final = 0xFFFF_FF00
@@ -118,6 +128,14 @@ def encode_batch(requests: bytes) -> bytes:
     return begin + requests + end
 
 
+def decode_keys(reply: bytes) -> Iterator[bytes]:
+    """Yield the keys of the set elements in one message of the kernel."""
+    for elements in find_nested(reply[NFGENMSG.size :], NFTA_SET_ELEM_LIST_ELEMENTS):
+        for element in find_nested(elements, NFTA_LIST_ELEM):
+            for key in find_nested(element, NFTA_SET_ELEM_KEY):
+                yield from find_nested(key, NFTA_DATA_VALUE)
+
+
 class Requests:
     """Encodes the requests about one table."""
 
@@ -131,6 +149,12 @@ class Requests:
     def get_rules(self, chain: str) -> tuple[int, bytes]:
         """Return the type and the body for `netlink.dump`."""
         return NFNL_SUBSYS_NFTABLES << 8 | NFT_MSG_GETRULE, self._start + text(NFTA_RULE_CHAIN, chain)
+
+    def get_elements(self, name: str) -> tuple[int, bytes]:
+        """Return the type and the body for a `netlink.dump` of a set.  `decode_keys` reads its replies."""
+        return NFNL_SUBSYS_NFTABLES << 8 | NFT_MSG_GETSETELEM, self._start + text(
+            NFTA_SET_ELEM_LIST_SET, name
+        )
 
     def delete_table(self) -> bytes:
         return self._encode(NFT_MSG_DELTABLE)

@@ -19,6 +19,7 @@ from crier.net.nftables.ruleset import (
     Element,
     Requests,
     Table,
+    decode_keys,
     encode_batch,
 )
 
@@ -60,6 +61,11 @@ class KernelTable:
     def refill(self, name: str, elements: Iterable[Element]) -> None:
         """Flush and fill one set, even in an earlier process's table.  Raises FileNotFoundError."""
         self._commit(self._requests.refill(name, elements))
+
+    def read_keys(self, name: str) -> list[bytes]:
+        """Return the keys in one set, even of an earlier process's table.  Raises FileNotFoundError."""
+        replies = netlink.dump(self._open(), *self._requests.get_elements(name))
+        return [key for reply in replies for key in decode_keys(reply.body)]
 
     def remove(self) -> None:
         self._written = None

@@ -66,6 +66,9 @@ spec:
             {{- if eq (toString $values.avoidDeadNodes) "false" }}
             - --avoid-dead-nodes=false
             {{- end }}
+            {{- if eq (toString $values.avoidDeadNodesInCluster) "false" }}
+            - --avoid-dead-nodes-in-cluster=false
+            {{- end }}
             {{- if $values.metallbElection }}
             - --metallb-election
             {{- end }}

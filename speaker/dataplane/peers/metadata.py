@@ -123,6 +123,8 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     """The MED of the speaker's BGP routes.  When a node dies, its peers lower theirs to beat its routes."""
     vlans: Annotated[tuple[tuple[_Address, _Mac], ...], msgspec.Meta(max_length=MAX_MACS)] = ()
     """The IP and MAC addresses of further interfaces that share one of `macs`."""
+    start_id: _Uint32 = 0
+    """A random number for each start of the speaker.  It tells a node's reboot from a pause."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()

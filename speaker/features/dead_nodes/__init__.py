@@ -1,17 +1,22 @@
-"""Sends new flows for VIPs to the pods of living nodes, until Kubernetes notices that a node is dead.
+"""Takes a dead node's pods out of their Services on this node, until Kubernetes notices the death.
 
-kube-proxy goes on choosing a dead node's pods until the EndpointSlices change.  That takes most of a minute,
-and does not happen at all without an API server.  Meanwhile each speaker does the DNAT itself, just before
-kube-proxy would.  The speakers need not agree, and flows that have had a reply stay as they are.
+kube-proxy and ingress controllers go on choosing such pods until the EndpointSlices change.  That takes most
+of a minute, and does not happen at all without an API server.  Meanwhile each speaker does the DNAT itself,
+just before kube-proxy would.  That is the *detour*.  The speakers need not agree.
 
-    absences.py   which nodes are gone
-    plan.py       the pods that replace theirs, for each port of a VIP
-    rules.py      the nftables table for such a plan
-    flows.py      deletes the conntrack entries of flows that wait for an avoided pod
-    feature.py    runs these steps
+    timeline.py        which nodes are gone, and what happens to their pods when
+    port_pods.py       sorts the pods of each port of a Service: those to use, and those of gone nodes
+    plan.py            the detours of VIPs and ClusterIPs, and those for the connections of proxies
+    redirects.py       the pods that can replace a dead one for a proxy
+    rules.py           the nftables table for a plan
+    flows.py           moves and ends the flows that conntrack already knows
+    probes.py          asks silent nodes and their pods for a packet
+    kernel.py          writes the table, and runs `flows.py` after a change
+    kube_proxy_view.py compares what kube-proxy and this speaker know
+    obstacles.py       finds out whether Service traffic bypasses netfilter
+    feature.py         runs these steps
 
-A speaker does nothing if it has started after the node's death, or if it has lost the API server while its
-kube-proxy has learned of a change.  It needs up to 20 s to notice that loss.  A node that only hangs or
-reboots is avoided while at least half of a Service's ready pods remain.  Of `loadBalancerSourceRanges`, the
-first 64 count, and above 50,000 ranges and pairs of a port and a pod, the largest Services are left out.
+A speaker does nothing about a node that died before its start, or that has no speaker.  Of
+`loadBalancerSourceRanges`, the first 64 count.  Above 50,000 ranges and pairs of a port and a pod, the
+largest Services are left out, beginning with those without a VIP.
 """

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import ip_network
 from math import inf
 from typing import Final
 
@@ -11,178 +14,242 @@ import trio
 
 from crier.election.cluster_state import ClusterView
 from crier.inspect.speaker_documents import AvoidedPods, SpeakerDocument
+from crier.kube.model.addresses import parse_valid_addresses
+from crier.kube.model.node import list_addresses
 from crier.kube.model.pool import PoolIndex
-from crier.net.kube_proxy import fetch_masquerade_mark, fetch_time_of_last_change
-from crier.net.nftables import lease
-from crier.net.nftables.ruleset import Table
-from crier.net.nftables.table import KernelTable
 from crier.ops import logs
 from crier.ops.metrics import Family, unlabeled_metric
 from crier.ops.pacing import Wakeup, sleep_as_long_as_worked
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
-from speaker.features.dead_nodes import flows
-from speaker.features.dead_nodes.absences import Absences
-from speaker.features.dead_nodes.plan import Inputs, Plan, make_plan
-from speaker.features.dead_nodes.rules import LEASE_TIME, make_table
+from speaker.features.dead_nodes import probes, rules
+from speaker.features.dead_nodes.kernel import Kernel
+from speaker.features.dead_nodes.kube_proxy_view import KubeProxyView
+from speaker.features.dead_nodes.obstacles import is_bypassed
+from speaker.features.dead_nodes.plan import Plan, make_plan
+from speaker.features.dead_nodes.port_pods import Inputs
+from speaker.features.dead_nodes.timeline import PROBE_INTERVAL, Phase, Timeline, find_forgetting_time
 from speaker.installation import Installation
 
 log = logs.get(__name__)
 
-RENEW_INTERVAL: Final = 1.0
-"""Seconds between two writes of an unchanged table, which renew its lease and repair it."""
-MAX_PROXY_LAG: Final = 2.0
-"""Seconds by which kube-proxy may learn of a change later than this speaker."""
+CHECK_PAUSE: Final = 2
+"""The pause after a check of the detour, as a multiple of its duration.  K3s has megabytes of metrics."""
 ZONE_LABEL: Final = "topology.kubernetes.io/zone"
 
 
 class DeadNodeAvoidance(Feature):
-    """Sends new flows for VIPs past the pods of nodes that are gone."""
+    """Sends flows past the pods of nodes that are gone."""
 
     def __init__(self, context: Context) -> None:
-        self._context = context
-        self._absences = Absences(context.settings.node_name)
-        self._kernel = KernelTable(Installation.of(context.settings).dead_nodes_table)
-        self._update_due, self._deletion_due = Wakeup(), Wakeup()
+        self._context, settings = context, context.settings
+        self._timeline = Timeline(settings.node_name, settings.hiccup_time, settings.connection_wait)
+        self._kube_proxy = KubeProxyView(context)
+        self._update_due, self._check_due = Wakeup(), Wakeup()
+        self._kernel = Kernel(Installation.of(settings).dead_nodes_table, self._update_due.set)
+        self._rng = random.Random()
         self._pools = PoolIndex(())
-        self._gone: dict[str, bool] = {}
+        self._phases: dict[str, Phase] = {}
+        self._living: frozenset[bytes] = frozenset()
         self._is_outdated = False
-        """True if the inputs of `_wanted` have changed."""
-        self._wanted = Plan()
-        self._masquerade_mark: int | None = None
-        self._table: Table | None = None
-        """The rules for `_wanted`, once they have been built."""
+        """True if the inputs of `_plan` have changed."""
+        self._plan = Plan()
+        self._probe_at = 0.0
         self._problem = ""
-        self._in_effect = Plan()
+        self._written = Plan()
+        self._takes_effect = False
+        """True once the present rules are known to see the node's Service traffic."""
+        self._claimed = Plan()
+        """The plan that users are told about."""
 
     async def start(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self._keep_table_current)
-        nursery.start_soon(self._delete_flows)
+        nursery.start_soon(self._check_detour)
+        nursery.start_soon(self._kernel.follow_flows)
 
     def handle_members(self) -> None:
         if self._context.dataplane.knows_members:
-            self._absences.handle_members(self._context.dataplane.member_statuses)
-            self._review_nodes()
+            self._timeline.handle_members(self._context.dataplane.member_statuses, trio.current_time())
+            if self._timeline.knows_gone_nodes or self._phases:
+                self._update_due.set()
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
         if view.configuration is not None:
             self._pools = view.configuration.pools
-        self._review_nodes()
-        if self._gone:
-            self._request_plan()
+        if self._timeline.knows_gone_nodes or self._plan.ports:
+            self._is_outdated = True
+            self._update_due.set()
 
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
-        avoided = AvoidedPods(tuple(sorted(self._in_effect.nodes)), tuple(sorted(self._in_effect.services)))
+        avoided = AvoidedPods(tuple(sorted(self._claimed.nodes)), tuple(sorted(self._claimed.vip_services)))
         return msgspec.structs.replace(document, avoided_pods=avoided)
 
     def list_metrics(self) -> Iterator[Family]:
         yield unlabeled_metric(
             "crier_speaker_avoided_pods",
             "Pod addresses to which this node sends no new connections, because their node is dead.",
-            lambda: len({pod for each in self._in_effect.detours.values() for pod in each.avoided}),
+            lambda: len({pod for each in self._claimed.detours.values() for pod in each.avoided}),
         )
-
-    def _review_nodes(self) -> None:
-        cluster = self._context.cluster
-        gone = self._absences.find_gone(
-            cluster.nodes.objects, trio.current_time(), is_current=cluster.is_current
-        )
-        if gone != self._gone:
-            self._gone = gone
-            self._request_plan()
-
-    def _request_plan(self) -> None:
-        self._is_outdated = True
-        self._update_due.set()
 
     async def _keep_table_current(self) -> None:
         try:
+            await self._kernel.remove_leftovers()
             while True:
-                renew_at = trio.current_time() + RENEW_INTERVAL if self._wanted.detours else inf
-                await self._update_due.wait(renew_at)
+                await self._update_due.wait(self._find_next_update())
                 started_at = trio.current_time()
-                self._review_nodes()
-                if self._is_outdated:
-                    await self._plan()
-                await (self._write() if self._wanted.detours else self._remove())
+                await self._review_nodes()
+                await self._update_plan()
+                await self._update_kernel()
                 await sleep_as_long_as_worked(started_at)
         finally:
+            self._context.cluster.follow_all_services(is_needed=False)
             with trio.CancelScope(shield=True):
-                await self._remove()
-            self._kernel.close()
+                await self._kernel.close()
 
-    async def _plan(self) -> None:
-        self._is_outdated = False
-        plan = await trio.to_thread.run_sync(make_plan, self._collect_inputs()) if self._gone else Plan()
-        if plan != self._wanted:
-            self._wanted, self._table = plan, None
+    def _find_next_update(self) -> float:
+        """Return the time of the next update, which also renews the table's lease, and repairs it."""
+        if not (self._plan.ports or self._kernel.has_table):
+            return inf
+        return min(self._probe_at, self._timeline.find_next_deadline(trio.current_time()))
 
-    def _collect_inputs(self) -> Inputs:
-        cluster, settings = self._context.cluster, self._context.settings
+    async def _listen(self) -> None:
+        try:
+            heard = await self._kernel.take_heard()
+        except OSError:  # another program has removed the table
+            self._timeline.handle_deafness()
+            return
+        for source in self._plan.watched.keys() & heard:
+            self._timeline.handle_packet(self._plan.watched[source], source)
+
+    async def _review_nodes(self) -> None:
+        await self._listen()
+        cluster, before = self._context.cluster, self._phases
+        phases = self._timeline.review(
+            cluster.nodes.objects, trio.current_time(), is_current=cluster.is_current
+        )
+        living = frozenset().union(*self._timeline.living.values())
+        self._is_outdated |= (phases, living) != (before, self._living)
+        self._phases, self._living = phases, living
+        changed = {node: phase for node, phase in phases.items() if before.get(node) is not phase}
+        if changed and self._plan.ports:
+            log.info("gone_nodes_changed", phases={node: each.name.lower() for node, each in changed.items()})
+        self._kube_proxy.handle_down_nodes([node for node, phase in changed.items() if phase is Phase.DOWN])
+        if has_new_node := bool(phases.keys() - before.keys()):
+            self._probe_at = 0.0
+        if has_new_node or (self._plan.detours and self._kube_proxy.config is None):
+            await self._kube_proxy.read_config()
+            self._is_outdated |= self._kube_proxy.config is not None
+
+    async def _update_plan(self) -> None:
+        cluster, now = self._context.cluster, trio.current_time()
+        forgetting_time = find_forgetting_time(now, self._kube_proxy.written_until)
+        if self._is_outdated or self._plan.first_dropped_at < forgetting_time:
+            self._is_outdated = False
+            cluster.follow_all_services(is_needed=True)
+            plan = await trio.to_thread.run_sync(make_plan, self._collect_inputs(now, forgetting_time))
+            cluster.follow_all_services(is_needed=bool(plan.ports))
+            self._plan = self._plan if plan == self._plan else plan
+
+    def _collect_inputs(self, now: float, forgetting_time: float) -> Inputs:
+        cluster, settings, config = self._context.cluster, self._context.settings, self._kube_proxy.config
         own_node = cluster.nodes.objects.get(settings.node_name)
         return Inputs(
             node=settings.node_name,
             zone=own_node.labels.get(ZONE_LABEL, "") if own_node else "",
-            gone=self._gone,
-            services=dict(cluster.services.objects),
+            addresses={name: self._list_addresses(name) for name in (settings.node_name, *self._phases)},
+            phases=self._phases,
+            living=self._living,
+            services=cluster.copy_all_services(),
             slices=tuple(cluster.slices.objects.values()),
             pools=self._pools,
+            earlier=self._plan.ports,
+            now=now,
+            forgetting_time=forgetting_time,
             lb_class=settings.lb_class,
+            in_cluster=settings.avoid_dead_nodes_in_cluster,
+            is_ipvs=config is not None and config.mode == "ipvs",
         )
 
-    async def _write(self) -> None:
-        self._masquerade_mark = self._masquerade_mark or await fetch_masquerade_mark()
-        if self._masquerade_mark is None:
-            await self._remove("no kube-proxy shows its configuration on this node")
-        elif await self._is_behind_kube_proxy():
-            await self._remove("kube-proxy knows changes that this speaker cannot read from the API")
-        else:
-            try:
-                await trio.to_thread.run_sync(self._write_table, self._masquerade_mark)
-            except OSError as problem:
-                await self._remove(f"nftables: {problem.strerror}")
-            else:
-                self._note_in_effect(self._wanted)
+    def _list_addresses(self, name: str) -> list[bytes]:
+        node = self._context.cluster.nodes.objects.get(name)
+        return [each.packed for each in parse_valid_addresses(list_addresses(node))]
 
-    async def _is_behind_kube_proxy(self) -> bool:
-        """Return whether only this speaker has lost the API.  Its source ranges may then admit too many."""
-        cluster = self._context.cluster
-        heard_at = max(cluster.services.heard_at, cluster.slices.heard_at)
-        return not cluster.is_current and await fetch_time_of_last_change() > heard_at + MAX_PROXY_LAG
-
-    def _write_table(self, masquerade_mark: int) -> None:
-        self._table = self._table or make_table(self._wanted.detours, masquerade_mark)
-        self._kernel.write(lease.renew(self._table))
-
-    async def _remove(self, problem: str = "") -> None:
-        """Remove the table.  `problem`: why, if it is still wanted."""
+    async def _update_kernel(self) -> None:
+        if self._plan.detours and not self._kernel.has_table and not self._context.cluster.is_current:
+            await self._kube_proxy.compare()  # with working watches, the first rules do not wait for that
+        plan, problem = self._choose_rules()
+        try:
+            await self._kernel.write(plan, self._describe_node())
+        except OSError as error:
+            plan, problem = Plan(), f"nftables: {error.strerror}"
+            with suppress(OSError):  # then the lease ends the rules
+                await self._kernel.write(plan, rules.Node())
         if problem and problem != self._problem:
-            log.warning("dead_nodes_not_avoided", nodes=sorted(self._wanted.nodes), reason=problem)
-        if self._masquerade_mark is not None:
-            try:
-                await trio.to_thread.run_sync(self._kernel.remove)
-            except OSError as error:
-                log.debug("table_not_removed", error=error.strerror, expires_in=LEASE_TIME)
-        self._masquerade_mark, self._problem = None, problem
-        self._note_in_effect(Plan())
+            log.warning("dead_nodes_not_avoided", nodes=sorted(self._plan.nodes), reason=problem)
+        self._problem = problem
+        self._note_written(plan)
+        await self._send_probes(plan)
 
-    def _note_in_effect(self, plan: Plan) -> None:
-        before, self._in_effect = self._in_effect, plan
-        if plan is before:
+    def _choose_rules(self) -> tuple[Plan, str]:
+        """Return the plan to write, and why it has no detours although some are wanted."""
+        if self._kube_proxy.config is None:
+            return Plan(), "no kube-proxy shows its configuration on this node" if self._plan.detours else ""
+        if self._plan.detours and self._kube_proxy.is_ahead:
+            problem = "kube-proxy knows changes that this speaker cannot read from the API"
+            return Plan(watched=self._plan.watched), problem
+        return self._plan, ""
+
+    def _describe_node(self) -> rules.Node:
+        node, ranges = self._context.cluster.nodes.objects.get(self._context.settings.node_name), []
+        for text in node.pod_ranges if node else ():
+            with suppress(ValueError):
+                ranges.append(ip_network(text, strict=False))
+        config = self._kube_proxy.config
+        return rules.Node() if config is None else rules.Node(config, tuple(ranges))
+
+    async def _send_probes(self, plan: Plan) -> None:
+        if not plan.watched:
+            self._timeline.handle_deafness()
+        if (now := trio.current_time()) < self._probe_at:
             return
-        if not plan.detours.items() <= before.detours.items():
-            self._deletion_due.set()
-        if plan.nodes != before.nodes:
-            log.info("avoided_nodes_changed", nodes=sorted(plan.nodes), services=len(plan.services))
-        for node in filter(self._context.dataplane.should_report_node, sorted(plan.nodes - before.nodes)):
-            self._context.record_event(events.pods_avoided(node))
+        self._probe_at, nodes = now + PROBE_INTERVAL, self._context.cluster.nodes.objects
+        own_ports = {
+            name: [
+                (each, nodes[name].kubelet_port or probes.CLOSED_PORT) for each in self._list_addresses(name)
+            ]
+            for name in self._phases.keys() & nodes.keys()
+        }
+        if chosen := probes.choose_probes(plan, own_ports, self._timeline.living, self._rng):
+            await trio.to_thread.run_sync(
+                probes.send, [each for ports in chosen.values() for each in ports.items()]
+            )
+            self._timeline.handle_probes(chosen, now)
 
-    async def _delete_flows(self) -> None:
-        """Run beside the writes of the table, because reading a large conntrack table takes seconds."""
+    def _note_written(self, plan: Plan) -> None:
+        if plan.nodes != self._written.nodes:
+            log.info("avoided_nodes_changed", nodes=sorted(plan.nodes), services=len(plan.services))
+        self._written = plan
+        self._takes_effect &= bool(plan.detours)
+        self._claim()
+        if self._plan.detours:
+            self._check_due.set()
+
+    def _claim(self) -> None:
+        before, self._claimed = self._claimed, self._written if self._takes_effect else Plan()
+        for node in sorted(self._claimed.nodes - before.nodes):
+            if self._context.dataplane.should_report_node(node):
+                self._context.record_event(events.pods_avoided(node))
+
+    async def _check_detour(self) -> None:
+        """Check that the detour is right and takes effect.  That can be slow, so the table does not wait."""
         while True:
-            await self._deletion_due.wait()
-            try:
-                await trio.to_thread.run_sync(flows.delete_unreplied, self._in_effect.detours)
-            except OSError as problem:
-                log.warning("unreplied_flows_not_deleted", error=str(problem))
+            await self._check_due.wait()
+            started_at, was_ahead = trio.current_time(), self._kube_proxy.is_ahead
+            await self._kube_proxy.compare()
+            if self._kube_proxy.is_ahead != was_ahead:
+                self._update_due.set()
+            if self._written.detours and not self._takes_effect:
+                self._takes_effect = not await is_bypassed(self._context)
+                self._claim()
+            await trio.sleep(max(PROBE_INTERVAL / 2, CHECK_PAUSE * (trio.current_time() - started_at)))

@@ -1,33 +1,136 @@
-"""Deletes the conntrack entries of flows that kube-proxy has sent to an avoided pod, and that have no reply.
+"""Moves and ends the flows that conntrack already knows, which no NAT rule sees again.
 
-The next packet of such a flow then takes the detour.  So does a new connection that reuses its source port.
-A flow that has had a reply stays, because it works again if the node has only paused.
+A flow moves when its entry is deleted, because its next packet then takes the detour.  A TCP connection ends
+when its client sends a packet, to which the rules reply with a reset.  To make an idle client send one, it
+gets a *prompt*: a SYN-ACK on its connection, to which TCP replies with an ACK (RFC 9293 section 3.10.7.4).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import socket
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from contextlib import ExitStack, suppress
+from enum import Enum, auto
+from typing import Final
 
 from crier.net import conntrack
-from crier.net.conntrack import IPS_SEEN_REPLY, EntryKey
+from crier.net.conntrack import IPS_ASSURED, IPS_DST_NAT, TCP_SYN_SENT, TCP_TIME_WAIT, Entry, EntryKey
+from crier.net.packets import ACK, SYN, Segment
 from speaker.features.dead_nodes.plan import Detour, Frontend
 
-
-def delete_unreplied(detours: Mapping[Frontend, Detour]) -> None:
-    """Read the conntrack table once for each IP version, and delete these entries.  Raises OSError."""
-    for version, size in ((4, 4), (6, 16)):
-        if vips := {each.address for each in detours if len(each.address) == size}:
-            conntrack.delete(_find_unreplied(detours, vips, version))
+DNS_PORT: Final = 53
+_VERSIONS: Final = {4: 4, 16: 6}
+"""The IP version for each size of an address."""
 
 
-def _find_unreplied(detours: Mapping[Frontend, Detour], vips: set[bytes], version: int) -> Iterator[EntryKey]:
-    for body in conntrack.dump(version, conntrack.select_status(IPS_SEEN_REPLY, 0)):
-        if conntrack.peek_original_destination(body, version) not in vips:
-            continue
-        entry = conntrack.decode(body, version)
-        if entry is None or entry.status & IPS_SEEN_REPLY:
-            continue
-        first = entry.original
-        detour = detours.get(Frontend(first.destination, first.protocol, first.destination_port))
-        if detour is not None and entry.reply.source in detour.avoided:
-            yield EntryKey(version, entry.encoded_original, entry.zone, entry.id)
+class Action(Enum):
+    """What happens to a flow."""
+
+    KEEP = auto()
+    MOVE = auto()
+    RESET = auto()
+
+
+def choose_action(entry: Entry, detour: Detour) -> Action:
+    """Decide on a flow to the frontend of a detour."""
+    pod, first = entry.reply.source, entry.original
+    if pod not in detour.avoided | detour.dead or not detour.holds_for(first.source):
+        return Action.KEEP
+    if _has_nothing_to_lose(entry):
+        return Action.MOVE
+    if pod not in detour.dead:
+        return Action.KEEP
+    return Action.RESET if first.protocol == socket.IPPROTO_TCP else Action.MOVE
+
+
+def _has_nothing_to_lose(entry: Entry) -> bool:
+    """Return whether a flow waits for its SYN's reply, or is a single DNS query.
+
+    The entry of a query stays for 30 s, and would catch a later query that happens to get the same port.
+    """
+    is_dns = (entry.original.protocol, entry.original.destination_port) == (socket.IPPROTO_UDP, DNS_PORT)
+    return entry.tcp_state == TCP_SYN_SENT or (is_dns and not entry.status & IPS_ASSURED)
+
+
+def apply_detours(detours: Mapping[Frontend, Detour]) -> None:
+    """Move and reset the flows to avoided pods.  Raises OSError."""
+    if detours:
+        with _Prompter() as prompter:
+            delete(_sort_out(detours, prompter))
+
+
+def _sort_out(detours: Mapping[Frontend, Detour], prompter: _Prompter) -> Iterator[Entry]:
+    """Prompt the clients that get a reset, and yield the entries to delete, while conntrack is read."""
+    pods = {pod for each in detours.values() for pod in each.avoided | each.dead}
+    # Until a pod is dead, only young entries matter.  So a hiccup does not read a million open flows.
+    has_dead_pods = any(each.dead for each in detours.values())
+    selection = b"" if has_dead_pods else conntrack.select_status(IPS_ASSURED, 0)
+    for entry in _find_entries(selection, conntrack.peek_reply_source, pods):
+        detour = detours.get(_find_frontend(entry))
+        action = choose_action(entry, detour) if detour else Action.KEEP
+        if action is Action.MOVE:
+            yield entry
+        elif action is Action.RESET:
+            prompter.prompt(entry)
+
+
+def prompt_redirected(frontends: AbstractSet[Frontend]) -> list[Entry]:
+    """Prompt the clients of the connections that were redirected from these pods, and return their entries.
+
+    Raises OSError.
+    """
+    pods, selection = {each.address for each in frontends}, conntrack.select_status(IPS_DST_NAT, IPS_DST_NAT)
+    entries = [
+        entry
+        for entry in _find_entries(selection, conntrack.peek_original_destination, pods)
+        if entry.status & IPS_DST_NAT and _find_frontend(entry) in frontends
+    ]
+    with _Prompter() as prompter:
+        for entry in entries:
+            prompter.prompt(entry)
+    return entries
+
+
+def delete(entries: Iterable[Entry]) -> None:
+    """Delete these entries, as far as they still exist.  Raises OSError."""
+    conntrack.delete(
+        EntryKey(_VERSIONS[len(each.original.source)], each.encoded_original, each.zone, each.id)
+        for each in entries
+    )
+
+
+def _find_entries(
+    selection: bytes, peek: Callable[[bytes, int], bytes], addresses: AbstractSet[bytes]
+) -> Iterator[Entry]:
+    """Yield the entries in which `peek` finds one of these addresses."""
+    for version in {_VERSIONS[len(each)] for each in addresses}:
+        for body in conntrack.dump(version, selection):
+            if peek(body, version) in addresses and (entry := conntrack.decode(body, version)):
+                yield entry
+
+
+def _find_frontend(entry: Entry) -> Frontend:
+    return Frontend(entry.original.destination, entry.original.protocol, entry.original.destination_port)
+
+
+class _Prompter(ExitStack):
+    """Sends each prompt as the pod would, so that conntrack translates it like any reply."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._sockets: dict[int, socket.socket] = {}
+
+    def prompt(self, entry: Entry) -> None:
+        """Prompt a client, unless its connection has closed.  If that fails, it gets its reset later."""
+        if entry.tcp_state >= TCP_TIME_WAIT:
+            return
+        reply = entry.reply
+        family = socket.AF_INET if len(reply.source) == 4 else socket.AF_INET6
+        ends = reply.source, reply.destination, reply.source_port, reply.destination_port
+        with suppress(OSError):
+            if family not in self._sockets:
+                kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+                self._sockets[family] = self.enter_context(socket.socket(family, kind, socket.IPPROTO_RAW))
+            client = socket.inet_ntop(family, reply.destination), 0
+            self._sockets[family].sendto(Segment(*ends, SYN | ACK, sequence=0).encode(), client)

@@ -1,37 +1,42 @@
-"""Plans where new flows go while nodes are gone.  Does no I/O.
+"""Plans where flows go while nodes are gone.  Does no I/O.
 
-For each port of a VIP, the plan has the pods that this node's kube-proxy will use once the EndpointSlices
-have dropped the pods of these nodes.  Whatever the plan omits is left to kube-proxy.
+For each port of a VIP or a ClusterIP, the plan has the pods that this node's kube-proxy will use once the
+EndpointSlices have dropped the pods of these nodes.  Whatever the plan omits is left to kube-proxy.
 """
 
 from __future__ import annotations
 
 import socket
-from array import array
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from collections.abc import Set as AbstractSet
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from ipaddress import ip_network
-from typing import Final, NamedTuple, TypeAlias
+from enum import Enum
+from ipaddress import ip_address, ip_network
+from math import inf
+from typing import NamedTuple
 
 from crier.election.cluster_state import parse_status_addresses
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.endpoints import EndpointNodes
-from crier.kube.model.pool import PoolIndex
-from crier.kube.model.ready_pods import ReadyPod, ReadyPods
 from crier.kube.model.service import Service
+from crier.net.packets import ip_to_bytes
+from speaker.features.dead_nodes import redirects
+from speaker.features.dead_nodes.port_pods import Backend, Inputs, PortKey, PortPods, sort_pods
 
-MAX_SIZE: Final = 50_000
-"""Limit for the sum over all Services of ports times pods, plus source ranges.  The largest are left out."""
-_PROTOCOLS: Final = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP, "SCTP": socket.IPPROTO_SCTP}
 
-Backend: TypeAlias = tuple[bytes, int]
-"""The address and the port of a pod."""
+class Kind(Enum):
+    """What a frontend's address is.  That decides who takes its detour, and who is masqueraded."""
+
+    VIP = "vip"
+    LOCAL_VIP = "local-vip"
+    """With `externalTrafficPolicy: Local`, which kube-proxy ignores for pods and for its own node."""
+    CLUSTER_IP = "cluster-ip"
+    POD = "pod"
+    """A dead pod, to which a proxy connects.  Such a detour is a *redirect*."""
 
 
 class Frontend(NamedTuple):
-    """A port of a VIP."""
+    """A port to which clients connect."""
 
     address: bytes
     protocol: int
@@ -39,13 +44,19 @@ class Frontend(NamedTuple):
 
 
 class Detour(NamedTuple):
-    """Says where the new flows of one frontend go."""
+    """Says where the flows of one frontend go."""
 
+    kind: Kind
     backends: tuple[Backend, ...]
     avoided: frozenset[bytes]
-    """The addresses of the pods that kube-proxy would choose, too."""
+    """The addresses of the pods that would get new flows, too, without the detour."""
+    dead: frozenset[bytes]
+    """The addresses of the pods whose open flows end."""
     sources: tuple[Network, ...] | None = None
     """The only clients for which the detour holds; None for all."""
+
+    def holds_for(self, source: bytes) -> bool:
+        return self.sources is None or any(ip_address(source) in each for each in self.sources)
 
 
 @dataclass(slots=True)
@@ -53,110 +64,92 @@ class Plan:
     """The detours of all Services."""
 
     detours: dict[Frontend, Detour] = field(default_factory=dict)
+    watched: dict[bytes, str] = field(default_factory=dict)
+    """The addresses from which a packet is a sign of life, each with its gone node."""
     services: set[str] = field(default_factory=set)
-    """The Services that have a detour, as `namespace/name`."""
+    """The Services whose detour avoids a ready pod, as `namespace/name`."""
+    vip_services: set[str] = field(default_factory=set)
+    """Those of them for which that is the detour of a VIP."""
     nodes: set[str] = field(default_factory=set)
-    """The nodes whose pods are avoided."""
+    """The nodes of these pods."""
+    ports: Mapping[PortKey, PortPods] = field(default_factory=dict)
+    """For `Inputs.earlier` of the next plan."""
+    first_dropped_at: float = inf
+    """The earliest `GonePod.dropped_at` in `ports`."""
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Inputs:
-    """All that a plan depends on."""
-
-    node: str
-    zone: str
-    """This node, and its zone."""
-    gone: Mapping[str, bool]
-    """The nodes that are gone, each with True if it is silent."""
-    services: Mapping[str, Service]
-    slices: Collection[EndpointNodes]
-    pools: PoolIndex
-    lb_class: str = ""
+    def list_redirected(self) -> set[Frontend]:
+        return {frontend for frontend, detour in self.detours.items() if detour.kind is Kind.POD}
 
 
 def make_plan(inputs: Inputs) -> Plan:
-    planner, room = _Planner(inputs), MAX_SIZE
-    for size, key, slices in sorted(_find_affected(inputs), key=lambda each: each[:2]):
-        room -= size
-        if room < 0:
-            break
-        planner.add(inputs.services[key], [ReadyPods.unpack(each.ready_pods) for each in slices])
-    return planner.plan
-
-
-def _find_affected(inputs: Inputs) -> Iterator[tuple[int, str, list[EndpointNodes]]]:
-    """Yield the Services with a ready pod on a node that is gone: size, key and slices."""
-    by_service: dict[str, list[EndpointNodes]] = {}
+    slices: dict[str, list[EndpointNodes]] = {}
     for each in inputs.slices:
-        if each.service_key in inputs.services:
-            by_service.setdefault(each.service_key, []).append(each)
-    gone = set(map(hash, inputs.gone))
-    for key, slices in by_service.items():
-        service = inputs.services[key]
-        nodes = array("q", b"".join(each.ready for each in slices))
-        if not gone.isdisjoint(nodes) and service.is_served_by(inputs.lb_class) and _uses_any_pod(service):
-            yield len(service.ports) * len(nodes) + len(service.source_ranges), key, slices
+        slices.setdefault(each.service_key, []).append(each)
+    plan = Plan(ports=sort_pods(inputs, slices))
+    for key, pods in plan.ports.items():
+        if pods.avoided and pods.chosen:
+            _add_detours(plan, inputs, key, pods)
+    proxies = redirects.list_own_proxies(inputs, slices) if inputs.in_cluster and plan.ports else []
+    if proxies:
+        _add_redirects(plan, inputs, proxies)
+    gone = [(address, pod) for pods in plan.ports.values() for (address, _), pod in pods.gone.items()]
+    plan.first_dropped_at = min((pod.dropped_at for _, pod in gone), default=inf)
+    if plan.detours or proxies:  # a redirect needs a silence first
+        plan.watched = {address: pod.node for address, pod in gone if pod.node in inputs.phases}
+        for node in set(plan.watched.values()):
+            plan.watched |= dict.fromkeys(inputs.addresses.get(node, ()), node)
+    return plan
 
 
-def _uses_any_pod(service: Service) -> bool:
-    """Return whether kube-proxy chooses at random among the Service's pods, wherever they are."""
-    return not (service.has_local_policy or service.session_affinity == "ClientIP" or service.has_other_proxy)
+def _add_detours(plan: Plan, inputs: Inputs, key: PortKey, pods: PortPods) -> None:
+    avoided, dead = frozenset(address for address, _ in pods.avoided), _list_dead(inputs, [pods])
+    nodes = {pod.node for pod in map(pods.gone.__getitem__, pods.avoided) if pod.dropped_at == inf}
+    for kind, address, sources in _list_addresses(inputs, inputs.services[key.service]):
+        if len(address) != key.address_size:
+            continue
+        frontend = Frontend(address, pods.protocol, pods.port)
+        plan.detours[frontend] = Detour(kind, pods.chosen, avoided, dead, sources)
+        if nodes:
+            plan.nodes |= nodes
+            plan.services.add(key.service)
+            if kind is not Kind.CLUSTER_IP:
+                plan.vip_services.add(key.service)
 
 
-class _Planner:
-    """Builds a plan, one Service at a time.  It knows nodes and zones by their hashes, as pods do."""
-
-    def __init__(self, inputs: Inputs) -> None:
-        self.plan = Plan()
-        self._pools, self._node, self._zone = inputs.pools, hash(inputs.node), hash(inputs.zone)
-        self._gone = {hash(name): name for name in inputs.gone}
-        self._silent = {hash(name) for name, is_silent in inputs.gone.items() if is_silent}
-
-    def add(self, service: Service, slices: Sequence[ReadyPods]) -> None:
-        for vip in filter(self._pools.pool_containing, parse_status_addresses(service) or ()):
-            sources = _list_sources(service, vip)
-            if sources == ():
-                continue
-            for port, port_hash in zip(service.ports, array("q", service.port_hashes), strict=True):
-                ready = _list_ready(slices, port_hash, vip)
-                if port.protocol in _PROTOCOLS and (detour := self._find_detour(ready, sources)):
-                    self.plan.detours[Frontend(vip.packed, _PROTOCOLS[port.protocol], port.port)] = detour
-                    self.plan.services.add(service.key)
-
-    def _find_detour(
-        self, ready: Mapping[Backend, ReadyPod], sources: tuple[Network, ...] | None
-    ) -> Detour | None:
-        avoided_nodes: AbstractSet[int] = self._gone.keys()
-        # The pods of a node that replies may work.  A false alarm must not overload the few others.
-        if 2 * sum(pod.node in avoided_nodes for pod in ready.values()) > len(ready):
-            avoided_nodes = self._silent
-        avoided = [each for each in self._select_near(ready) if ready[each].node in avoided_nodes]
-        remaining = {backend: pod for backend, pod in ready.items() if pod.node not in avoided_nodes}
-        if not avoided or not remaining:
-            return None
-        self.plan.nodes.update(self._gone[ready[each].node] for each in avoided)
-        backends = tuple(sorted(self._select_near(remaining)))
-        return Detour(backends, frozenset(address for address, _ in avoided), sources)
-
-    def _select_near(self, pods: Mapping[Backend, ReadyPod]) -> Iterable[Backend]:
-        """Apply the topology hints as kube-proxy does: only if all pods have some, and one is for here."""
-        for here, hints in (
-            (self._node, {backend: pod.for_nodes for backend, pod in pods.items()}),
-            (self._zone, {backend: pod.for_zones for backend, pod in pods.items()}),
-        ):
-            if all(hints.values()) and (near := [each for each, names in hints.items() if here in names]):
-                return near
-        return pods
+def _add_redirects(plan: Plan, inputs: Inputs, proxies: Sequence[bytes]) -> None:
+    sources = {size: tuple(ip_network(each) for each in proxies if len(each) == size) for size in (4, 16)}
+    for (address, port), substitutes, users in redirects.find_substitutes(inputs, plan.ports):
+        if own := sources[len(address)]:
+            backends, dead = tuple(sorted(substitutes)), _list_dead(inputs, users)
+            detour = Detour(Kind.POD, backends, frozenset({address}), dead, own)
+            plan.detours.setdefault(Frontend(address, socket.IPPROTO_TCP, port), detour)
 
 
-def _list_ready(slices: Iterable[ReadyPods], port_hash: int, vip: Address) -> dict[Backend, ReadyPod]:
-    """Return the ready pods for one port of a VIP.  A named targetPort can differ from slice to slice."""
-    family, ready = socket.AF_INET if vip.version == 4 else socket.AF_INET6, {}
-    for each in slices:
-        for pod in each.pods if port_hash in each.ports else ():
-            with suppress(OSError, ValueError):  # the other IP family, or a host name
-                ready[socket.inet_pton(family, pod.address), each.ports[port_hash]] = pod
-    return ready
+def _list_dead(inputs: Inputs, ports: Iterable[PortPods]) -> frozenset[bytes]:
+    return frozenset(
+        address
+        for pods in ports
+        for (address, _), pod in pods.gone.items()
+        if (phase := inputs.phases.get(pod.node)) and phase.steps.ends_flows
+    )
+
+
+def _list_addresses(
+    inputs: Inputs, service: Service
+) -> Iterator[tuple[Kind, bytes, tuple[Network, ...] | None]]:
+    """Yield the addresses at which kube-proxy chooses at random among all pods, with their `sources`."""
+    if service.session_affinity == "ClientIP" or service.has_other_proxy:
+        return
+    if inputs.in_cluster and service.internal_traffic_policy != "Local":
+        for text in service.cluster_ips:
+            with suppress(ValueError):  # a headless Service
+                yield Kind.CLUSTER_IP, ip_to_bytes(text), None
+    # With IPVS, the policy `Local` also holds for the cluster's own clients.
+    if not service.is_served_by(inputs.lb_class) or (service.has_local_policy and inputs.is_ipvs):
+        return
+    for vip in filter(inputs.pools.pool_containing, parse_status_addresses(service) or ()):
+        if str(vip) not in service.proxied_ips and (sources := _list_sources(service, vip)) != ():
+            yield Kind.LOCAL_VIP if service.has_local_policy else Kind.VIP, vip.packed, sources
 
 
 def _list_sources(service: Service, vip: Address) -> tuple[Network, ...] | None:

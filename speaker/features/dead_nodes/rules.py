@@ -1,30 +1,44 @@
 """Describes the nftables table for a plan.  Does no I/O.
 
-The first packet of a flow to a frontend jumps to a chain, which checks the source and chooses a backend.  For
-IPv4, two backends and one source range, `nft list` shows:
+The first packet of a flow to a frontend goes through up to three chains.  They check the source, decide on
+masquerading as kube-proxy would, and choose a backend.  For an IPv4 VIP with two backends and a source range:
 
     chain prerouting   meta nfproto @lease  ip daddr . meta l4proto . th dport vmap @frontends-ipv4
-    chain sources-0    ip saddr 192.0.2.0/24 goto choose-ipv4-2
+    chain sources-0    ip saddr 192.0.2.0/24 goto vip-ipv4-2
+    chain vip-ipv4-2   meta mark set meta mark | 0x4000 goto choose-ipv4-2
     chain choose-ipv4-2
-        meta mark set meta mark | 0x4000
         dnat to ip daddr . meta l4proto . th dport . numgen random mod 2 map @backends-ipv4
 
 Frontends share these chains, because the kernel adds elements much faster than rules.  kube-proxy's rules
-masquerade a packet with that mark, and accept it in the chain FORWARD.  They get all other packets unchanged.
+masquerade a packet with that mark, and accept it in the chain FORWARD.  The node's filters see the chosen
+pod, so NetworkPolicies hold.  An untracked packet, as for NodeLocal DNS, passes no NAT chain.
+
+The other sets, of each IP family:
+
+    hairpins     a pod that reaches itself is masqueraded
+    dead         a TCP packet of a flow to a dead pod gets a reset
+    redirected   so does one of a redirected connection, once its redirect or the lease has ended
+    watched      the source of a packet from these addresses goes into `heard`
+
+Only `redirected` has an effect without the lease.
 """
 
 from __future__ import annotations
 
+import socket
 import struct
-from collections.abc import Iterator, Mapping
-from typing import Final
+from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from typing import Final, NamedTuple, TypeAlias
 
 from crier.kube.model.addresses import Network
+from crier.net.kube_proxy_state import ProxyConfig
 from crier.net.nftables import expressions as nft
 from crier.net.nftables import lease
 from crier.net.nftables.attributes import Verdict
 from crier.net.nftables.expressions import FAMILIES, Family
 from crier.net.nftables.ruleset import (
+    NF_INET_FORWARD,
     NF_INET_LOCAL_OUT,
     NF_INET_PRE_ROUTING,
     Element,
@@ -34,52 +48,105 @@ from crier.net.nftables.ruleset import (
     SetType,
     Table,
 )
-from speaker.features.dead_nodes.plan import Detour, Frontend
+from speaker.features.dead_nodes.plan import Detour, Frontend, Kind, Plan
 
 LEASE_TIME: Final = 5
 """Seconds for which the rules outlive a speaker that crashes or hangs."""
-_PRIORITY: Final = -105
+HEARD_SETS: Final = tuple(f"heard-{family.name}" for family in FAMILIES.values())
+REDIRECTED_SETS: Final = tuple(f"redirected-{family.name}" for family in FAMILIES.values())
+_MAX_HEARD: Final = 65535
+_LOOPBACK_INDEX: Final = 1
+_NAT_PRIORITY: Final = -105
 """kube-proxy's DNAT has -100 in all modes, or comes later."""
+_FILTER_PRIORITY: Final = -10
+"""After all DNAT, and before the filters that accept a packet by kube-proxy's mark."""
+_LISTEN_PRIORITY: Final = -350
+"""Before the table `raw`, where firewalls first drop packets."""
 _HOOKS: Final = {
-    "prerouting": Hook("nat", NF_INET_PRE_ROUTING, _PRIORITY),
-    "output": Hook("nat", NF_INET_LOCAL_OUT, _PRIORITY),
+    "prerouting": Hook("nat", NF_INET_PRE_ROUTING, _NAT_PRIORITY),
+    "output": Hook("nat", NF_INET_LOCAL_OUT, _NAT_PRIORITY),
+    "filter-forward": Hook("filter", NF_INET_FORWARD, _FILTER_PRIORITY),
+    "filter-output": Hook("filter", NF_INET_LOCAL_OUT, _FILTER_PRIORITY),
+    "listen": Hook("filter", NF_INET_PRE_ROUTING, _LISTEN_PRIORITY),
 }
 # Each part of a concatenation is padded to 32 bits.
 _PROTOCOL_AND_PORT, _PORT, _INDEX = struct.Struct("!B3xH2x"), struct.Struct("!H2x"), struct.Struct("=I")
 
+Rules: TypeAlias = tuple[bytes, ...]
 
-def make_table(detours: Mapping[Frontend, Detour], masquerade_mark: int) -> Table:
-    sets = {lease.NAME: lease.make_set(LEASE_TIME)}
-    chains = _Chains(masquerade_mark)
+
+class Node(NamedTuple):
+    """What the rules depend on besides the plan."""
+
+    kube_proxy: ProxyConfig = ProxyConfig()
+    pod_ranges: tuple[Network, ...] = ()
+    """The Node's `podCIDRs`."""
+
+
+def make_table(plan: Plan, closing: AbstractSet[Frontend], node: Node) -> Table:
+    """Return the table.  `closing`: the redirects that have ended, but may still have connections."""
+    sets, chains = {lease.NAME: lease.make_set(LEASE_TIME)}, _Chains(node)
     for family in FAMILIES.values():
-        of_family = {key: each for key, each in detours.items() if len(key.address) == family.size}
-        sets[_name_frontends(family)] = _make_frontends(family, of_family, chains)
-        sets[_name_backends(family)] = _make_backends(family, of_family)
-    lookups = tuple(
-        lease.IS_VALID
-        + nft.meta_nfproto(each)
-        + nft.daddr_l4proto_dport(each)
-        + nft.vmap(_name_frontends(each))
-        for each in FAMILIES.values()
-    )
-    return Table(sets, chains.rules | dict.fromkeys(_HOOKS, lookups), _HOOKS)
+        detours = {key: each for key, each in plan.detours.items() if len(key.address) == family.size}
+        ended = [each for each in closing if len(each.address) == family.size and each not in detours]
+        watched = (Element(address) for address in plan.watched if len(address) == family.size)
+        of_family = {
+            "frontends": _make_frontends(family, detours, chains),
+            "backends": _make_backends(family, detours),
+            "hairpins": _make_hairpins(family, detours.values()),
+            "dead": _make_dead(family, detours, chains),
+            "redirected": _make_redirected(family, detours, ended, chains),
+            "watched": Set(SetType(family.address_type, family.size), frozenset(watched)),
+            "heard": Set(SetType(family.address_type, family.size, SetFlag.EVAL, size=_MAX_HEARD)),
+        }
+        sets |= {f"{name}-{family.name}": each for name, each in of_family.items()}
+    return Table(sets, chains.rules | _make_base_chains(chains.mark), _HOOKS)
 
 
-def _name_frontends(family: Family) -> str:
-    return f"frontends-{family.name}"
+def decode_redirected(key: bytes) -> Frontend:
+    """Return the frontend of a key in one of the `REDIRECTED_SETS`."""
+    (port,) = _PORT.unpack(key[-_PORT.size :])
+    return Frontend(key[: -_PORT.size], socket.IPPROTO_TCP, port)
 
 
-def _name_backends(family: Family) -> str:
-    return f"backends-{family.name}"
+def _make_base_chains(mark: bytes) -> dict[str, Rules]:
+    dnat, filters = [], []
+    # A reset that this node sends to itself can have a dead pod's address as its source.
+    listen = [nft.meta(nft.Meta.IIF) + nft.eq(_INDEX.pack(_LOOPBACK_INDEX)) + nft.ACCEPT]
+    for family in FAMILIES.values():
+        of_family, name = nft.meta_nfproto(family), family.name
+        leased = of_family + lease.IS_VALID
+        from_tcp_client = nft.meta_l4proto(socket.IPPROTO_TCP) + nft.ct_direction(reply=False)
+        is_hairpin = nft.ct_state_new() + nft.saddr_daddr(family) + nft.in_set(f"hairpins-{name}")
+        if_dead = nft.ct_original_daddr_dport_daddr(family) + nft.vmap(f"dead-{name}")
+        if_redirected = nft.ct_original_daddr_dport(family) + nft.vmap(f"redirected-{name}")
+        dnat.append(leased + nft.daddr_l4proto_dport(family) + nft.vmap(f"frontends-{name}"))
+        filters += [
+            leased + nft.ct_status_dnat() + is_hairpin + mark,
+            leased + from_tcp_client + if_dead,
+            of_family + from_tcp_client + nft.ct_status_dnat() + if_redirected,
+        ]
+        is_watched = nft.saddr(family) + nft.in_set(f"watched-{name}")
+        listen.append(leased + is_watched + nft.saddr(family) + nft.add(f"heard-{name}"))
+    return {
+        **dict.fromkeys(("prerouting", "output"), tuple(dnat)),
+        **dict.fromkeys(("filter-forward", "filter-output"), tuple(filters)),
+        "listen": tuple(listen),
+    }
+
+
+# ---------------------------------------------------------------------------------------------------- sets
+
+
+def _make_verdict_map(key_types: Iterable[int], key_size: int, chains: Mapping[bytes, str]) -> Set:
+    kind = SetType(nft.concatenate_types(*key_types), key_size, SetFlag.MAP)
+    return Set(kind, frozenset(Element(key, Verdict.GOTO, chain) for key, chain in chains.items()))
 
 
 def _make_frontends(family: Family, detours: Mapping[Frontend, Detour], chains: _Chains) -> Set:
-    key_type = nft.concatenate_types(family.address_type, nft.TYPE_INET_PROTOCOL, nft.TYPE_INET_SERVICE)
-    elements = (
-        Element(_encode(frontend), Verdict.GOTO, chains.find_or_add(family, detour))
-        for frontend, detour in detours.items()
-    )
-    return Set(SetType(key_type, family.size + _PROTOCOL_AND_PORT.size, SetFlag.MAP), frozenset(elements))
+    types = family.address_type, nft.TYPE_INET_PROTOCOL, nft.TYPE_INET_SERVICE
+    targets = {_encode(frontend): chains.add_detour(family, detour) for frontend, detour in detours.items()}
+    return _make_verdict_map(types, family.size + _PROTOCOL_AND_PORT.size, targets)
 
 
 def _make_backends(family: Family, detours: Mapping[Frontend, Detour]) -> Set:
@@ -101,27 +168,102 @@ def _list_backends(detours: Mapping[Frontend, Detour]) -> Iterator[Element]:
             yield Element(_encode(frontend) + _INDEX.pack(index), value=address + _PORT.pack(port))
 
 
+def _make_hairpins(family: Family, detours: Iterable[Detour]) -> Set:
+    addresses = {address for detour in detours for address, _ in detour.backends}
+    kind = SetType(nft.concatenate_types(family.address_type, family.address_type), 2 * family.size)
+    return Set(kind, frozenset(Element(address + address) for address in addresses))
+
+
+def _make_dead(family: Family, detours: Mapping[Frontend, Detour], chains: _Chains) -> Set:
+    targets = {
+        frontend.address + _PORT.pack(frontend.port) + pod: chains.add_reset(detour.sources)
+        for frontend, detour in detours.items()
+        if frontend.protocol == socket.IPPROTO_TCP
+        for pod in detour.dead
+    }
+    types = family.address_type, nft.TYPE_INET_SERVICE, family.address_type
+    return _make_verdict_map(types, 2 * family.size + _PORT.size, targets)
+
+
+def _make_redirected(
+    family: Family, detours: Mapping[Frontend, Detour], ended: Iterable[Frontend], chains: _Chains
+) -> Set:
+    by_frontend = {frontend: chains.add_reset(None) for frontend in ended} | {
+        frontend: chains.add_reset_without_lease()
+        for frontend, detour in detours.items()
+        if detour.kind is Kind.POD
+    }
+    targets = {frontend.address + _PORT.pack(frontend.port): chain for frontend, chain in by_frontend.items()}
+    return _make_verdict_map((family.address_type, nft.TYPE_INET_SERVICE), family.size + _PORT.size, targets)
+
+
 def _encode(frontend: Frontend) -> bytes:
     return frontend.address + _PROTOCOL_AND_PORT.pack(frontend.protocol, frontend.port)
 
 
-class _Chains:
-    """Collects the chains that the frontends need."""
+# -------------------------------------------------------------------------------------------------- chains
 
-    def __init__(self, masquerade_mark: int) -> None:
-        self.rules: dict[str, tuple[bytes, ...]] = {}
-        self._mark = nft.meta_mark_set(masquerade_mark, masquerade_mark)
+
+class _Chains:
+    """Collects the chains that the sets need.  Each method returns a chain's name, and adds it only once."""
+
+    def __init__(self, node: Node) -> None:
+        self.rules: dict[str, Rules] = {}
+        self.mark = nft.meta_mark_set(node.kube_proxy.masquerade_mark, node.kube_proxy.masquerade_mark)
+        self._node = node
         self._source_chains: dict[tuple[str, tuple[Network, ...]], str] = {}
 
-    def find_or_add(self, family: Family, detour: Detour) -> str:
-        """Return the name of the first chain of a detour."""
-        choice = f"choose-{family.name}-{len(detour.backends)}"
-        if choice not in self.rules:
-            dnat = nft.dnat_at_random(family, len(detour.backends), _name_backends(family))
-            self.rules[choice] = (self._mark + dnat,)
-        if detour.sources is None:
-            return choice
-        name = self._source_chains.setdefault((choice, detour.sources), f"sources-{len(self._source_chains)}")
+    def add_detour(self, family: Family, detour: Detour) -> str:
+        count = len(detour.backends)
+        name, choice = f"{detour.kind.value}-{family.name}-{count}", f"choose-{family.name}-{count}"
         if name not in self.rules:
-            self.rules[name] = tuple(nft.saddr_in(each) + nft.goto(choice) for each in detour.sources)
+            self.rules[choice] = (nft.dnat_at_random(family, count, f"backends-{family.name}"),)
+            self.rules[name] = tuple(
+                each + nft.goto(choice) for each in self._list_cases(family, detour.kind)
+            )
+        return self._add_source_check(detour.sources, name)
+
+    def add_reset(self, sources: tuple[Network, ...] | None) -> str:
+        self.rules["reset"] = (nft.REJECT_WITH_TCP_RESET,)
+        return self._add_source_check(sources, "reset")
+
+    def add_reset_without_lease(self) -> str:
+        self.rules["reset-without-lease"] = lease.IS_VALID + nft.ACCEPT, nft.REJECT_WITH_TCP_RESET
+        return "reset-without-lease"
+
+    def _add_source_check(self, sources: tuple[Network, ...] | None, target: str) -> str:
+        if sources is None:
+            return target
+        name = self._source_chains.setdefault((target, sources), f"sources-{len(self._source_chains)}")
+        if name not in self.rules:
+            self.rules[name] = tuple(nft.saddr_in(each) + nft.goto(target) for each in sources)
         return name
+
+    def _list_cases(self, family: Family, kind: Kind) -> list[bytes]:
+        """Return the start of a rule for each kind of client that takes the detour.  b"" is any client.
+
+        The cases are those of kube-proxy's chains KUBE-SVC and KUBE-EXT.
+        """
+        kube_proxy, pods = self._node.kube_proxy, self._match_pods(family)
+        masquerade_this_node = nft.fib_saddr_type_local() + self.mark
+        match kind:
+            case Kind.POD:
+                return [b""]
+            case Kind.LOCAL_VIP:
+                return [*pods, masquerade_this_node]
+            case Kind.CLUSTER_IP if not kube_proxy.masquerade_all:
+                if pods:
+                    return [*pods, self.mark]
+                # With IPVS, the ClusterIP is an address of the node, and so the source of its packets.
+                return [masquerade_this_node, b""] if kube_proxy.mode == "ipvs" else [b""]
+            case _:
+                return [self.mark]
+
+    def _match_pods(self, family: Family) -> list[bytes]:
+        """Return the matches by which kube-proxy knows a packet from a pod; none if it cannot tell."""
+        config = self._node.kube_proxy
+        if config.detect_local in ("BridgeInterface", "InterfaceNamePrefix"):
+            is_prefix = config.detect_local == "InterfaceNamePrefix"
+            return [nft.iifname(config.interface, is_prefix=is_prefix)] if config.interface else []
+        networks = self._node.pod_ranges if config.detect_local == "NodeCIDR" else config.cluster_cidrs
+        return [nft.saddr_in(each) for each in networks if FAMILIES[each.version] is family][:1]

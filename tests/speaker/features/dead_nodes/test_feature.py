@@ -10,13 +10,15 @@ import pytest
 import trio
 
 from crier.kube import resources
-from crier.net import kube_proxy
+from crier.kube.client import Api
+from crier.kube.model.endpoints import SERVICE_LABEL
+from crier.net.kube_proxy_state import ProxyConfig, ProxyProgress
 from crier.ops.clock import unix_time
-from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.pages import service_check
-from speaker.features.dead_nodes import feature
-from speaker.features.dead_nodes.absences import MAX_DISAGREEMENT
+from speaker.features.dead_nodes import feature, flows, kube_proxy_view, probes
+from speaker.features.dead_nodes import kernel as kernel_module
 from speaker.features.dead_nodes.rules import LEASE_TIME
+from speaker.features.dead_nodes.timeline import LINGER_TIME, MAX_DISAGREEMENT, REBOOT_TIME, RETURN_TIME
 from speaker.ipc.messages import Members, MemberStatus
 from tests.speaker.features import running_features
 from tests.speaker.features.running_features import VIP, after_each_input, read_status
@@ -24,20 +26,47 @@ from tests.tools.waiting import until
 
 cluster = running_features.cluster
 PODS = [{"addresses": [f"10.1.0.{number}"], "nodeName": f"iris{number}"} for number in (1, 2)]
+DEAD_POD = bytes([10, 1, 0, 2])
 
 
 @pytest.fixture
 def kernel(monkeypatch):
-    fakes = SimpleNamespace(table=MagicMock(), delete=MagicMock(), mark=AsyncMock(return_value=0x4000))
-    monkeypatch.setattr(feature, "KernelTable", lambda _: fakes.table)
-    monkeypatch.setattr(feature.flows, "delete_unreplied", fakes.delete)
-    monkeypatch.setattr(feature, "fetch_masquerade_mark", fakes.mark)
+    """`heard` has the addresses that keep sending packets."""
+    fakes = SimpleNamespace(table=MagicMock(), apply=MagicMock(), probe=MagicMock(), heard=[])
+    fakes.config, fakes.progress = (
+        AsyncMock(return_value=ProxyConfig()),
+        AsyncMock(return_value=ProxyProgress()),
+    )
+    fakes.is_bypassed = AsyncMock(return_value=False)
+
+    def read_keys(name):
+        if not fakes.table.write.called:
+            raise FileNotFoundError
+        return fakes.heard if name == "heard-ipv4" else []
+
+    fakes.table.read_keys = read_keys
+    monkeypatch.setattr(kernel_module, "KernelTable", lambda _: fakes.table)
+    monkeypatch.setattr(flows, "apply_detours", fakes.apply)
+    monkeypatch.setattr(probes, "send", fakes.probe)
+    monkeypatch.setattr(feature, "is_bypassed", fakes.is_bypassed)
+    monkeypatch.setattr(kube_proxy_view, "fetch_config", fakes.config)
+    monkeypatch.setattr(kube_proxy_view, "fetch_progress", fakes.progress)
     return fakes
 
 
-async def set_pods(cluster, pods):
+def list_elements(kernel, name):
+    """Return the elements of a set in the table; None if there is no table."""
+    calls = [each for each in kernel.table.method_calls if each[0] in ("write", "remove")]
+    return calls[-1].args[0].sets[f"{name}-ipv4"].elements if calls and calls[-1][0] == "write" else None
+
+
+def list_backends(kernel):
+    return sorted(each.value[3] for each in list_elements(kernel, "backends") or ())
+
+
+async def set_pods(cluster, pods, name="web-1"):
     patch = {"endpoints": pods, "ports": [{"port": 8080}]}
-    await cluster.api.patch(resources.ENDPOINT_SLICES, "web-1", patch, namespace="default")
+    await cluster.api.patch(resources.ENDPOINT_SLICES, name, patch, namespace="default")
     await cluster.rest()
 
 
@@ -57,7 +86,9 @@ async def test_nothing_happens_on_an_ordinary_day(cluster, kernel):
         await report(speaker, away=True, stopping=True)
         await cluster.rest()
     assert not kernel.table.write.called
-    assert not kernel.mark.called
+    assert not (kernel.config.called)
+    assert not (kernel.progress.called)
+    assert not (kernel.probe.called)
 
 
 async def test_the_option_turns_it_off(cluster, kernel):
@@ -77,18 +108,20 @@ async def test_rules_are_shown_and_renewed_until_their_end(cluster, kernel, end)
         assert (await read_status(speaker))["avoided_pods"]["services"] == ["default/web"]
         assert b"\ncrier_speaker_avoided_pods 1\n" in speaker.program.metrics.registry.render()
         await until(cluster.events, lambda found: ("iris2", "PodsAvoided") in [each[:2] for each in found])
-        kernel.table.reset_mock()
+        writes = kernel.table.write.call_count
         await trio.sleep(LEASE_TIME)
-        assert kernel.table.write.call_count > 2
-        assert (kernel.delete.call_count, kernel.table.remove.call_count) == (1, 0)
+        assert kernel.table.write.call_count > writes + 2
+        assert (kernel.apply.call_count, kernel.table.remove.call_count) == (1, 0)
         match end:
             case "return":
                 await report(speaker, reachable=True)
             case "slices":
                 await set_pods(cluster, PODS[:1])
+                await trio.sleep(LINGER_TIME + 1)
             case "time":
                 await trio.sleep(MAX_DISAGREEMENT)
         await until_avoided(speaker, ["iris2"] * (end == "stop"))
+        assert kernel.table.remove.called == (end != "stop")
     kernel.table.remove.assert_called_once()
 
 
@@ -102,48 +135,135 @@ async def test_why_does_not_test_the_avoided_pods(cluster, kernel, monkeypatch):
     assert {each.args[0] for each in service_check.try_connect.call_args_list} == {VIP, "10.1.0.1"}
 
 
-async def test_the_rules_follow_the_pods(cluster, kernel):
+@pytest.mark.parametrize(("flags", "expected"), [((), [7]), (("--avoid-dead-nodes-in-cluster=false",), [])])
+async def test_the_rules_follow_a_cluster_ip_service(cluster, kernel, flags, expected):
+    metadata = {"name": "db", "labels": {SERVICE_LABEL: "db"}}
+    await cluster.api.create(
+        resources.SERVICES, {"metadata": metadata, "spec": {"ports": [{"port": 80}]}}, namespace="default"
+    )
+    await cluster.api.create(
+        resources.ENDPOINT_SLICES, {"metadata": metadata, "addressType": "IPv4"}, namespace="default"
+    )
+    async with after_each_input(cluster, *flags) as speaker:
+        plans = speaker.program.metrics.plans.value
+        await set_pods(cluster, PODS, "db")
+        assert speaker.program.metrics.plans.value == plans, "at rest, its changes cost nothing"
+        await report(speaker, in_hiccup=True)
+        await trio.sleep(0.5)
+        assert len(list_backends(kernel)) == len(expected)
+        await set_pods(cluster, [{**PODS[0], "addresses": ["10.1.0.7"]}, PODS[1]], "db")
+        await trio.sleep(0.2)
+        assert list_backends(kernel) == expected
+        assert (await read_status(speaker))["avoided_pods"]["services"] == []
+        await cluster.api.delete(resources.SERVICES, "db", namespace="default")
+        await until(lambda: list_elements(kernel, "backends") is None)
+
+
+async def test_the_rules_stay_until_kube_proxy_has_followed_the_slices(cluster, kernel):
     async with after_each_input(cluster) as speaker:
-        await report(speaker, down=True)
-        for address in ("10.1.0.7", "10.1.0.8"):
-            await set_pods(cluster, [{**PODS[0], "addresses": [address]}, PODS[1]])
-            await trio.sleep(feature.RENEW_INTERVAL)
-            (element,) = kernel.table.write.call_args.args[0].sets["backends-ipv4"].elements
-            assert element.value[:4] == bytes(map(int, address.split(".")))
-
-
-async def test_without_the_api_the_rules_stay_until_kube_proxy_knows_more(cluster, kernel, monkeypatch):
-    def set_last_change(at):
-        metric = 'kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds{ip_family="IPv4"}'
-        monkeypatch.setattr(
-            kube_proxy, "fetch_metrics", AsyncMock(return_value=f"# HELP\n{metric} {at:.12e}\n")
-        )
-
-    async with after_each_input(cluster) as speaker:
-        await trio.sleep(10)
-        set_last_change(unix_time())
         await set_pods(cluster, PODS)
-        monkeypatch.setattr(Watches, "is_current", False)
+        await report(speaker, down=True)
+        await until_avoided(speaker, ["iris2"])
+        kernel.progress.return_value = ProxyProgress(written_until=unix_time())
+        await set_pods(cluster, [{**PODS[0], "addresses": ["10.1.0.7"]}])
+        await until_avoided(speaker, [])
+        await trio.sleep(3 * LINGER_TIME)
+        assert set(list_backends(kernel)) == {7}
+        kernel.progress.return_value = ProxyProgress()
+        await until(lambda: list_elements(kernel, "backends") is None)
+
+
+@pytest.mark.parametrize("is_alive", [False, True])
+async def test_flows_end_after_the_connection_wait_unless_the_pod_is_heard(cluster, kernel, is_alive):
+    kernel.heard = [DEAD_POD] * is_alive
+    async with after_each_input(cluster, "--connection-wait=20") as speaker:
+        await set_pods(cluster, PODS)
+        await report(speaker, down=True)
+        await trio.sleep(19.9)
+        assert not list_elements(kernel, "dead")
+        kernel.probe.assert_called_with([(DEAD_POD, probes.CLOSED_PORT)])
+        await trio.sleep(0.3)
+        (detours,) = kernel.apply.call_args.args
+        assert {each.dead for each in detours.values()} == {frozenset(() if is_alive else [DEAD_POD])}
+        assert bool(list_elements(kernel, "dead")) != is_alive
+
+
+@pytest.mark.parametrize(("start_id", "duration"), [(1, RETURN_TIME), (2, REBOOT_TIME)])
+async def test_a_returning_nodes_former_pods_stay_avoided(cluster, kernel, start_id, duration):
+    async with after_each_input(cluster) as speaker:
+        await set_pods(cluster, PODS)
+        await report(speaker, down=True, start_id=1)
+        await trio.sleep(10)
+        await report(speaker, reachable=True, start_id=start_id)
+        await trio.sleep(duration - 0.5)
+        assert set(list_backends(kernel)) == {1}
+        await trio.sleep(2)
+        assert list_elements(kernel, "backends") is None
+
+
+@pytest.mark.parametrize("can_reconnect", [False, True])
+async def test_a_speaker_never_overrides_a_kube_proxy_that_knows_more(
+    cluster, kernel, monkeypatch, can_reconnect
+):
+    async with after_each_input(cluster) as speaker:
+        await set_pods(cluster, PODS)
+        kernel.progress.return_value = ProxyProgress(learned_at=unix_time())
         await report(speaker, down=True)
         await until_avoided(speaker, ["iris2"])
         await trio.sleep(10)
-        set_last_change(unix_time())
-        await until_avoided(speaker, [])
-        assert kernel.table.remove.called
+        if not can_reconnect:  # the watches seem to be open, but hang
+            monkeypatch.setattr(Api, "restart_watches", lambda _: None)
+        kernel.progress.return_value = ProxyProgress(learned_at=unix_time())
+        await trio.sleep(2)
+        assert bool(list_backends(kernel)) == can_reconnect
+        await until_avoided(speaker, ["iris2"] * can_reconnect)
+        await set_pods(cluster, [{**PODS[0], "addresses": ["10.1.0.7"]}, PODS[1]])
+        await until(lambda: set(list_backends(kernel)) == {7})
+
+
+@pytest.mark.parametrize(("api_server", "restarts"), [("192.0.2.2", 1), ("192.0.2.9", 0)])
+async def test_the_watches_start_again_if_an_api_server_is_down(
+    cluster, kernel, monkeypatch, api_server, restarts
+):
+    await cluster.set_status(
+        resources.NODES, "iris2", None, {"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]}
+    )
+    metadata = {"name": "api", "labels": {SERVICE_LABEL: "kubernetes"}}
+    servers = {"metadata": metadata, "addressType": "IPv4", "endpoints": [{"addresses": [api_server]}]}
+    await cluster.api.create(resources.ENDPOINT_SLICES, servers, namespace="default")
+    async with after_each_input(cluster) as speaker:
+        await set_pods(cluster, PODS)
+        monkeypatch.setattr(Api, "restart_watches", restart := MagicMock())
+        await report(speaker, down=True)
+        await trio.sleep(10)
+        assert restart.call_count == restarts
+
+
+async def test_rules_that_see_no_traffic_are_not_claimed(cluster, kernel):
+    kernel.is_bypassed.return_value = True
+    async with after_each_input(cluster) as speaker:
+        await set_pods(cluster, PODS)
+        await report(speaker, down=True)
+        await trio.sleep(LEASE_TIME)
+        assert list_backends(kernel)
+        assert (await read_status(speaker))["avoided_pods"]["nodes"] == []
+        assert "PodsAvoided" not in [each[1] for each in await cluster.events()]
 
 
 @pytest.mark.parametrize("obstacle", ["no kube-proxy", "Operation not permitted"])
 async def test_an_obstacle_is_logged_once_and_nothing_is_claimed(cluster, kernel, caplog, obstacle):
     if obstacle == "no kube-proxy":
-        kernel.mark.return_value = None
+        kernel.config.return_value = None
     else:
         kernel.table.write.side_effect = PermissionError(1, obstacle)
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
         await report(speaker, down=True)
-        await trio.sleep(LEASE_TIME)
+        await trio.sleep(2 * LEASE_TIME)
         await until_avoided(speaker, [])
         assert caplog.text.count("dead_nodes_not_avoided") == 1
-        assert not kernel.delete.called
-        kernel.mark.return_value, kernel.table.write.side_effect = 0x4000, None
+        assert not (kernel.apply.called)
+        assert not (kernel.probe.called)
+        kernel.config.return_value, kernel.table.write.side_effect = ProxyConfig(), None
         await until_avoided(speaker, ["iris2"])
+        assert not list_elements(kernel, "dead"), "the silence begins only now"

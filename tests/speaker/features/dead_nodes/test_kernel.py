@@ -1,41 +1,54 @@
-"""Tests the table in a real kernel, on a node that routes between a client and the host of all pods.
+"""Tests the table in a real kernel, on a node that routes between a host of clients and the host of all pods.
 
-The node has the rules of a kube-proxy that always chooses pod 3, admits only client 2, masquerades by a mark,
-and forwards nothing else.  `send` returns the pod at which a flow's packet arrives.  A pod replies
-only if asked to.
+Client 2 is a proxy's pod, client 9 another pod, client 130 is outside the cluster, and client 1 is the node.
+The node has the rules of a kube-proxy that always chooses pod 3, and does not admit client 9 to the VIP.  It
+forwards only what DNAT has translated, and packets for pod 3.  `send` returns the pod at which a flow's
+packet arrives.  A pod replies only if asked to.
 """
 
 import selectors
 import socket
 from contextlib import ExitStack
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 import pytest
+import trio
 
+from crier.net.kube_proxy_state import ProxyConfig
 from crier.net.nftables import lease
-from crier.net.nftables.table import KernelTable
 from lab.host import netns, run_directory
-from speaker.features.dead_nodes import flows
-from speaker.features.dead_nodes.rules import make_table
-from tests.speaker.features.dead_nodes.builders import VIP4, VIP6, endpoint_slice, plan, pod, service
-from tests.tools.waiting import PATIENCE
+from speaker.features.dead_nodes import flows, kernel, probes, rules
+from speaker.features.dead_nodes.plan import Plan
+from speaker.features.dead_nodes.timeline import Phase
+from tests.speaker.features.dead_nodes.builders import VIP4, VIP6, endpoint_slice, ingress, plan, pod, service
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.netns
 
 MARK = 1 << 15
-PORTS = [{"name": each.lower(), "protocol": each, "port": 80} for each in ("TCP", "UDP")]
+TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
+NODE, PROXY_POD, POD, OUTSIDER = 1, 2, 9, 130
+POD_RANGES = ip_network("10.1.0.0/25"), ip_network("fd00:1::/120")
+CLUSTER_IPS = {VIP4: "192.0.2.96", VIP6: "2001:db8::96"}
+PORTS = [
+    {"name": f"p{number}", "protocol": protocol, "port": port}
+    for number, (protocol, port) in enumerate((("TCP", 80), ("UDP", 80), ("UDP", 53)))
+]
 PROXY = f"""table inet proxy {{
   chain services {{
-    ip saddr != {{ 10.1.0.1, 10.1.0.2 }} return
-    ip6 saddr != {{ fd00:1::1, fd00:1::2 }} return
-    ip daddr {VIP4} meta l4proto {{ tcp, udp }} meta mark set {MARK} dnat ip to 10.2.0.3:8080
-    ip6 daddr {VIP6} meta l4proto {{ tcp, udp }} meta mark set {MARK} dnat ip6 to [fd00:2::3]:8080
+    ip saddr 10.1.0.9 ip daddr {VIP4} return
+    ip6 saddr fd00:1::9 ip6 daddr {VIP6} return
+    ip daddr 192.0.2.0/24 meta l4proto {{ tcp, udp }} meta mark set {MARK} dnat ip to 10.2.0.3:8080
+    ip6 daddr 2001:db8::/64 meta l4proto {{ tcp, udp }} meta mark set {MARK} dnat ip6 to [fd00:2::3]:8080
   }}
   chain in {{ type nat hook prerouting priority -100; jump services; }}
   chain out {{ type nat hook output priority -100; jump services; }}
   chain snat_ {{ type nat hook postrouting priority 100; meta mark {MARK} masquerade; }}
   chain pass {{ type filter hook forward priority 0; policy drop
-    limit rate over 2000/second burst 500 packets drop; meta mark {MARK} accept; ct status dnat accept; }}
+    limit rate over 2000/second burst 500 packets drop
+    ct status dnat accept; ct state established,related accept
+    ip daddr 10.2.0.3 accept; ip6 daddr fd00:2::3 accept
+  }}
 }}"""
 
 
@@ -53,25 +66,28 @@ def add_addresses(link, network, *numbers):
 class Network:
     def __init__(self, run, stack, vip):
         self._stack, self.vip, self.family = stack, vip, socket.AF_INET if vip == VIP4 else socket.AF_INET6
+        self.cluster_ip, self.dead_pod = CLUSTER_IPS[vip], host(vip, 2, 3)
         self.client, self.node, self.pods = map(run.netns, ("client", "node", "pods"))
         for name in (self.client, self.node, self.pods):
             netns.add(name)
             netns.set_sysctls(name, {"ipv6/conf/default/accept_dad": 0})
         netns.set_sysctls(self.node, {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
-        for network, (name, numbers) in enumerate(((self.client, (2, 9)), (self.pods, (3, 4, 5))), 1):
+        hosts = (self.client, (PROXY_POD, POD, OUTSIDER)), (self.pods, (3, 4, 5))
+        for network, (name, numbers) in enumerate(hosts, 1):
             link = f"link add lan{network} type veth peer name eth0 netns {name}"
             netns.ip(self.node, link, *add_addresses(f"lan{network}", network, 1))
-            netns.ip(name, *add_addresses("eth0", network, *numbers))
-        netns.ip(self.client, f"route add {vip} via {host(vip, 1, 1)}")
-        netns.ip(self.node, f"route add {vip} dev lan1")
+            gateway = f"route add default via {host(vip, network, 1)}"
+            netns.ip(name, *add_addresses("eth0", network, *numbers), gateway)
+        netns.ip(
+            self.node, "link set lo up", *(f"route add {each} dev lan1" for each in (vip, self.cluster_ip))
+        )
         netns.nft(self.node, PROXY)
-        self.table = KernelTable("crier-test")
-        stack.callback(self.table.close)
+        self.kernel = kernel.Kernel("crier-test", lambda: None)
         self._servers = stack.enter_context(selectors.DefaultSelector())
         for number in (3, 4, 5):
-            for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+            for kind in (TCP, UDP):
                 server = self._open(self.pods, kind, host(vip, 2, number), 8080)
-                if kind == socket.SOCK_STREAM:
+                if kind == TCP:
                     server.listen()
                 self._servers.register(server, selectors.EVENT_READ, number)
 
@@ -81,52 +97,95 @@ class Network:
         sock.bind((address, port))
         return sock
 
-    def open_flow(self, kind=socket.SOCK_DGRAM, source=2):
-        """Open a flow to the VIP.  The source 1 is the node itself."""
-        sock = self._open(self.node if source == 1 else self.client, kind, host(self.vip, 1, source))
-        sock.connect((self.vip, 80))
+    def open_flow(self, kind=UDP, source=PROXY_POD, target=None, port=80, *, waits=True):
+        """Open a flow, by default to the VIP.  The sources 3 to 5 are the Service's own pods."""
+        space, network = (self.pods, 2) if 3 <= source <= 5 else (self.client, 1)
+        sock = self._open(self.node if source == NODE else space, kind, host(self.vip, network, source))
+        sock.settimeout(PATIENCE if waits else 0)
+        sock.connect_ex((target or self.vip, port))
         return sock
 
-    def send(self, flow, *, replies=False):
-        flow.send(b"?")
+    def receive(self, flow, *, replies=False):
+        """Return the pod at which a flow arrives, and whether it is masqueraded."""
         ((key, _),) = self._servers.select(PATIENCE)
-        if flow.type == socket.SOCK_STREAM:
-            self._stack.enter_context(key.fileobj.accept()[0])
-            return key.data
-        _, sender = key.fileobj.recvfrom(9)
-        assert ip_address(sender[0]) == ip_address(host(self.vip, 2, 1)), "it is masqueraded"
+        if flow.type == TCP:
+            self.accepted, sender = key.fileobj.accept()
+            self._stack.enter_context(self.accepted).settimeout(PATIENCE)
+        else:
+            _, sender = key.fileobj.recvfrom(9)
         if replies:
             key.fileobj.sendto(b"!", sender)
             assert flow.recv(9) == b"!"
-        return key.data
+        return key.data, ip_address(sender[0]) == ip_address(host(self.vip, 2, 1))
 
-    def avoid(self, *dead, **spec):
-        pods = [pod(host(self.vip, 2, number), f"node-{number}") for number in (3, 4, 5)]
-        slices = [endpoint_slice(pods, ports=[{**each, "port": 8080} for each in PORTS])]
-        gone = {f"node-{number}": True for number in dead}
-        detours = plan([service(vips=[self.vip], ports=PORTS, **spec)], slices, gone).detours
-        netns.inside(self.node, lambda: self.table.write(lease.renew(make_table(detours, MARK))))
-        return detours
+    def send(self, flow, *, replies=False):
+        flow.send(b"?")
+        return self.receive(flow, replies=replies)[0]
+
+    def list_outcomes(self, *arguments):
+        flows = (self.open_flow(*arguments) for _ in range(40))
+        return {self.receive(each) for each in flows if each.send(b"?")}
 
     def list_chosen_pods(self, *arguments):
-        return {self.send(self.open_flow(*arguments)) for _ in range(40)}
+        return {pod for pod, _ in self.list_outcomes(*arguments)}
+
+    def on_node(self, work, *arguments):
+        """Run an asynchronous function, whose worker threads must be in the node's namespace, too."""
+
+        async def run_sync(function, *arguments):
+            return function(*arguments)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(trio.to_thread, "run_sync", run_sync)
+            return netns.inside(self.node, lambda: trio.run(work, *arguments))
+
+    def avoid(self, *dead, phase=Phase.SILENT, config=None, moves_flows=False, **spec):
+        """Write the rules for the nodes of these pods."""
+        pods = [pod(host(self.vip, 2, number), f"node-{number}") for number in (3, 4, 5)]
+        proxy, proxy_pods = ingress(pod(host(self.vip, 1, PROXY_POD), "node-1"))
+        slices = [endpoint_slice(pods, ports=[{**each, "port": 8080} for each in PORTS]), proxy_pods]
+        services = [service(vips=[self.vip], ports=PORTS, clusterIPs=[self.cluster_ip], **spec), proxy]
+        planned = None
+        for each in (Phase.SILENT, phase):
+            planned = plan(services, slices, {f"node-{number}": each for number in dead}, planned)
+        config = ProxyConfig(**{"masquerade_mark": MARK, "cluster_cidrs": POD_RANGES, **(config or {})})
+        self.on_node(self.kernel.write, planned, rules.Node(config, POD_RANGES))
+        if moves_flows:
+            netns.inside(self.node, lambda: flows.apply_detours(planned.detours))
+
+    def drop_on_pods(self, match):
+        netns.nft(
+            self.pods,
+            f"table inet drop_ {{ chain in {{ type filter hook input priority 0; {match} drop; }}; }}",
+        )
+
+    def list_rules(self):
+        return netns.run("nsenter", f"--net={netns.path(self.node)}", "nft", "list", "ruleset")
 
 
 @pytest.fixture(params=[VIP4, VIP6])
 def network(request):
     with run_directory.create() as run, ExitStack() as stack:
-        yield Network(run, stack, request.param)
+        made = Network(run, stack, request.param)
+        yield made
+        made.on_node(made.kernel.close)
+        assert "crier-test" not in made.list_rules()
+
+
+def assert_reset(connection):
+    with pytest.raises(ConnectionResetError):
+        connection.recv(9)
 
 
 def test_new_flows_go_to_all_living_pods_until_the_lease_ends(network):
     assert network.list_chosen_pods() == {3}
     network.avoid(3)
-    for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
-        assert network.list_chosen_pods(kind, 2) == network.list_chosen_pods(kind, 1) == {4, 5}
+    for kind in (TCP, UDP):
+        for source in (NODE, OUTSIDER):
+            assert network.list_outcomes(kind, source) == {(4, True), (5, True)}
     network.avoid(3, 4)
     assert network.list_chosen_pods() == {5}
-    listing = netns.run("nsenter", f"--net={netns.path(network.node)}", "nft", "list", "ruleset")
-    assert "timeout 5s" in listing
+    assert "timeout 5s" in network.list_rules()
     netns.nft(network.node, f"flush set inet crier-test {lease.NAME}")
     assert network.list_chosen_pods() == {3}
     network.avoid(3, 4)
@@ -135,21 +194,153 @@ def test_new_flows_go_to_all_living_pods_until_the_lease_ends(network):
 
 def test_a_source_that_kube_proxy_refuses_does_not_get_in(network):
     network.avoid(3, loadBalancerSourceRanges=["198.51.100.0/24", "10.1.0.2/31", "fd00:1::2/127"])
-    denied = network.open_flow(source=9)
-    denied.send(b"?")
+    network.open_flow(source=POD).send(b"?")
     assert network.list_chosen_pods() == {4, 5}, "no pod has got a further datagram"
     network.avoid(3, 4)
-    assert network.send(network.open_flow(source=9)) == 5, "without the ranges"
+    assert network.send(network.open_flow(source=POD)) == 5, "without the ranges"
 
 
-def test_only_flows_without_a_reply_leave_a_dead_pod(network):
-    replied, unreplied = network.open_flow(), network.open_flow()
-    assert network.send(replied, replies=True) == network.send(unreplied) == 3
+@pytest.mark.parametrize(
+    ("config", "masqueraded"),
+    [
+        ({}, {OUTSIDER}),
+        ({"masquerade_all": True}, {NODE, POD, OUTSIDER}),
+        ({"cluster_cidrs": ()}, set()),
+        ({"cluster_cidrs": (), "mode": "ipvs"}, {NODE}),
+        ({"cluster_cidrs": (), "detect_local": "NodeCIDR"}, {OUTSIDER}),
+        ({"detect_local": "BridgeInterface", "interface": "lan1"}, {NODE}),
+        ({"detect_local": "BridgeInterface", "interface": "lan"}, {NODE, POD, OUTSIDER}),
+        ({"detect_local": "InterfaceNamePrefix", "interface": "lan"}, {NODE}),
+    ],
+)
+def test_a_client_of_a_cluster_ip_is_masqueraded_as_by_kube_proxy(network, config, masqueraded):
+    network.avoid(3, 4, config=config)
+    for source in (NODE, POD, OUTSIDER):
+        flow = network.open_flow(TCP, source, network.cluster_ip)
+        assert network.receive(flow) == (5, source in masqueraded), source
+
+
+def test_a_pod_that_reaches_itself_is_masqueraded(network):
+    network.avoid(3, 4, config={"cluster_cidrs": ()})
+    assert network.receive(network.open_flow(TCP, 5, network.cluster_ip)) == (5, True)
+
+
+def test_a_local_vip_has_the_detour_only_for_the_clusters_own_clients(network):
+    network.avoid(3, 4, externalTrafficPolicy="Local")
+    assert network.receive(network.open_flow(TCP, POD)) == (5, False)
+    assert network.send(network.open_flow(TCP, OUTSIDER)) == 3
+    network.avoid(3, 4, externalTrafficPolicy="Local", config={"cluster_cidrs": ()})
+    assert network.receive(network.open_flow(TCP, NODE)) == (5, True)
+    assert network.send(network.open_flow(TCP, PROXY_POD)) == 3
+
+
+def test_node_local_dns_keeps_its_queries(network):
+    netns.ip(network.node, f"addr add {network.cluster_ip} dev lo")
+    notrack = "chain in { type filter hook prerouting priority raw; udp dport 53 notrack; }"
+    netns.nft(network.node, f"table inet dns {{ {notrack}; }}")
+    cache = network._open(network.node, UDP, network.cluster_ip, 53)
+    network.avoid(3)
+    network.open_flow(UDP, POD, network.cluster_ip, 53).send(b"?")
+    assert cache.recv(9) == b"?"
+
+
+@pytest.mark.parametrize("phase", [Phase.SILENT, Phase.DOWN])
+def test_at_first_only_waiting_syns_and_single_dns_queries_move(network, phase):
+    replied, one_way, query = network.open_flow(), network.open_flow(), network.open_flow(port=53)
+    assert {
+        network.send(replied, replies=True),
+        network.send(one_way),
+        network.send(query, replies=True),
+    } == {3}
+    connection = network.open_flow(TCP)
+    network.receive(connection)
+    server = network.accepted
+    network.drop_on_pods(f"{'ip' if network.vip == VIP4 else 'ip6'} daddr {network.dead_pod} tcp flags syn")
+    waiting = network.open_flow(TCP, waits=False)
+    network.avoid(3, 4, phase=phase, moves_flows=True)
+    assert network.receive(waiting)[0] == 5
+    assert [network.send(each) for each in (replied, one_way, query)] == [3, 3, 5]
+    connection.send(b"?")
+    assert server.recv(9) == b"?"
+
+
+def test_the_flows_of_a_dead_pod_end_also_if_they_are_idle(network):
+    datagrams = network.open_flow()
+    assert network.send(datagrams, replies=True) == 3
+    ending = [
+        network.open_flow(TCP, OUTSIDER),
+        network.open_flow(TCP, NODE, network.cluster_ip),
+        network.open_flow(TCP, POD, network.cluster_ip),
+        network.open_flow(TCP, PROXY_POD, network.dead_pod, 8080),
+    ]
+    assert {network.receive(each)[0] for each in ending} == {3}
+    direct = network.open_flow(TCP, POD, network.dead_pod, 8080)
+    network.receive(direct)
+    servers = [network.accepted]
     network.avoid(3, 4)
-    one_way = network.open_flow()
-    assert network.send(one_way) == 5
-    assert network.send(unreplied) == 3
-    detours = network.avoid(3)
-    network.avoid(3, 5)
-    netns.inside(network.node, lambda: flows.delete_unreplied(detours))
-    assert [network.send(each) for each in (replied, unreplied, one_way)] == [3, 4, 5]
+    healthy = network.open_flow(TCP)
+    network.receive(healthy)
+    servers.append(network.accepted)
+    network.drop_on_pods(f"tcp sport {{ {', '.join(str(each.getsockname()[1]) for each in ending)} }}")
+    network.avoid(3, 4, phase=Phase.DEAD, moves_flows=True)
+    for connection in ending:
+        assert_reset(connection)
+    assert network.on_node(network.kernel.take_heard) == [], "prompts and resets are no signs of life"
+    assert network.send(datagrams) == 5
+    for connection, server in zip((direct, healthy), servers, strict=True):
+        connection.send(b"?")
+        assert server.recv(9) == b"?"
+
+
+def test_only_a_proxy_is_redirected_and_the_nodes_filters_see_the_other_pod(network):
+    network.avoid(3, phase=Phase.DOWN)
+    assert network.list_outcomes(TCP, PROXY_POD, network.dead_pod, 8080) == {(4, False), (5, False)}
+    for source in (POD, NODE):
+        assert network.list_chosen_pods(TCP, source, network.dead_pod, 8080) == {3}
+    deny = "ip daddr 10.2.0.5 reject; ip6 daddr fd00:2::5 reject"
+    netns.nft(
+        network.node,
+        f"table inet policy_ {{ chain pass {{ type filter hook forward priority 0; {deny}; }}; }}",
+    )
+    network.avoid(3, 4, phase=Phase.DOWN)
+    with pytest.raises(OSError, match="not connected"):
+        network.open_flow(TCP, PROXY_POD, network.dead_pod, 8080).getpeername()
+
+
+@pytest.mark.parametrize("end", ["stop", "return", "crash", "next speaker"])
+def test_a_redirected_connection_ends_with_its_redirect(network, end):
+    network.avoid(3, 4, phase=Phase.DOWN)
+    connection = network.open_flow(TCP, PROXY_POD, network.dead_pod, 8080)
+    assert network.send(connection) == 5
+    assert network.accepted.recv(9) == b"?"
+    match end:
+        case "stop":
+            network.on_node(network.kernel.close)
+        case "return":
+            network.on_node(network.kernel.write, Plan(), rules.Node())
+            connection.send(b"?")
+        case "crash":
+            netns.nft(network.node, f"flush set inet crier-test {lease.NAME}")
+            connection.send(b"?")
+        case "next speaker":
+            successor = kernel.Kernel("crier-test", lambda: None)
+            network.on_node(successor.remove_leftovers)
+            assert "crier-test" not in network.list_rules()
+            network.on_node(successor.close)
+    assert_reset(connection)
+    assert network.send(network.open_flow(TCP, PROXY_POD, network.dead_pod, 8080)) == 3
+
+
+def test_a_pod_that_replies_to_a_probe_or_to_a_client_is_heard(network):
+    def take_heard():
+        return network.on_node(network.kernel.take_heard)
+
+    address = ip_address(network.dead_pod).packed
+    flow = network.open_flow()
+    assert network.send(flow) == 3
+    network.avoid(3)
+    netns.inside(network.node, lambda: probes.send([(address, probes.CLOSED_PORT)]))
+    assert wait_until(take_heard) == [address]
+    assert take_heard() == []
+    network.send(flow, replies=True)
+    assert take_heard() == [address]

@@ -1,30 +1,31 @@
-"""`backends` returns the pods of a port's detour as text, and None if the port is left to kube-proxy."""
+"""By default, node-3 is silent.  `hosts` returns the pods of the VIP's detour; None if it has none."""
 
 import socket
 from ipaddress import ip_address, ip_network
 
 import pytest
 
-from speaker.features.dead_nodes import plan as planning
-from speaker.features.dead_nodes.plan import Plan
+from speaker.features.dead_nodes import port_pods
+from speaker.features.dead_nodes.plan import Kind, Plan
+from speaker.features.dead_nodes.timeline import Phase
 from tests.speaker.features.dead_nodes.builders import (
+    CLUSTER_IP,
     HTTP,
-    HUNG,
-    SILENT,
     VIP4,
     VIP6,
+    backends,
     endpoint_slice,
     frontend,
+    internal,
+    later_plan,
+    packed,
     plan,
     pod,
     pods_on,
     service,
 )
 
-
-def backends(planned, key=None):
-    detour = planned.detours.get(key or frontend())
-    return detour and [f"{ip_address(address)} {port}" for address, port in detour.backends]
+HUNG, SILENT = Phase.SUSPECT, Phase.SILENT
 
 
 def hosts(pods, gone=None):
@@ -50,25 +51,96 @@ def test_new_flows_go_to_the_pods_of_the_other_nodes():
     ],
 )
 def test_only_a_service_with_ready_pods_both_there_and_elsewhere_gets_a_detour(pods):
-    assert plan([service()], [endpoint_slice(pods)]) == Plan()
+    assert plan([service()], [endpoint_slice(pods)]).detours == {}
 
 
 @pytest.mark.parametrize(
     "other",
     [
-        service(externalTrafficPolicy="Local"),
         service(sessionAffinity="ClientIP"),
         service(labels={"service.kubernetes.io/service-proxy-name": ""}),
         service(entry={"ipMode": "Proxy"}),
         service(loadBalancerClass="other"),
         service(vips=["198.51.100.1"]),
         service(vips=["no address"]),
-        service(type="ClusterIP"),
+        internal(sessionAffinity="ClientIP"),
+        internal(internalTrafficPolicy="Local"),
+        internal(labels={"service.kubernetes.io/service-proxy-name": ""}),
+        internal(address="None"),
         service("other"),
     ],
 )
 def test_other_services_are_left_to_their_proxy(other):
-    assert plan([other], [endpoint_slice(pods_on(1, 2, 3))]) == Plan()
+    planned = plan([other], [endpoint_slice(pods_on(1, 2, 3))])
+    assert not (planned.detours)
+    assert not (planned.watched)
+    assert not (planned.nodes)
+
+
+@pytest.mark.parametrize(
+    ("spec", "more", "kinds"),
+    [
+        ({}, {}, {VIP4: Kind.VIP, CLUSTER_IP: Kind.CLUSTER_IP}),
+        ({}, {"in_cluster": False}, {VIP4: Kind.VIP}),
+        ({"type": "NodePort"}, {}, {CLUSTER_IP: Kind.CLUSTER_IP}),
+        ({"type": "NodePort"}, {"in_cluster": False}, {}),
+        ({"loadBalancerClass": "other"}, {}, {CLUSTER_IP: Kind.CLUSTER_IP}),
+        ({"entry": {"ipMode": "Proxy"}}, {}, {CLUSTER_IP: Kind.CLUSTER_IP}),
+        ({"internalTrafficPolicy": "Local"}, {}, {VIP4: Kind.VIP}),
+        ({"externalTrafficPolicy": "Local"}, {}, {VIP4: Kind.LOCAL_VIP, CLUSTER_IP: Kind.CLUSTER_IP}),
+        ({"externalTrafficPolicy": "Local"}, {"is_ipvs": True}, {CLUSTER_IP: Kind.CLUSTER_IP}),
+    ],
+)
+def test_each_address_has_a_detour_where_kube_proxy_uses_all_pods(spec, more, kinds):
+    web = service(clusterIPs=[CLUSTER_IP, "fd00:96::1"], **spec)
+    planned = plan([web], [endpoint_slice(pods_on(1, 3))], **more)
+    assert {key: each.kind for key, each in planned.detours.items()} == {
+        frontend(address): kind for address, kind in kinds.items()
+    }
+    assert bool(planned.vip_services) == (VIP4 in kinds)
+
+
+@pytest.mark.parametrize("phase", Phase)
+def test_open_flows_end_only_for_a_dead_node(phase):
+    planned = later_plan([service()], [endpoint_slice(pods_on(1, 3))], phase)
+    assert planned.detours[frontend()].dead == (packed("10.0.3.2") if phase is Phase.DEAD else set())
+    assert planned.watched == dict.fromkeys(packed("10.0.3.2", "172.30.0.3"), "node-3")
+
+
+def test_a_primary_keeps_the_connections_of_its_own_service():
+    services = [internal("primary", "10.96.0.1"), internal("replicas", "10.96.0.2")]
+    slices = [endpoint_slice(pods_on(3), "primary"), endpoint_slice(pods_on(3, 1), "replicas")]
+    assert later_plan(services, slices, Phase.DEAD).detours.keys() == {frontend("10.96.0.2")}
+
+
+@pytest.mark.parametrize("phases", [{"node-3": Phase.DEAD}, {}])
+def test_a_detour_outlasts_the_pods_removal_and_uses_the_current_pods(phases):
+    planned = plan([service()], [endpoint_slice(pods_on(1, 3))])
+    planned = plan([service()], [endpoint_slice(pods_on(1))], phases, planned, now=50)
+    assert (backends(planned), planned.nodes, planned.first_dropped_at) == (["10.0.1.1 8080"], set(), 50)
+    assert bool(planned.detours[frontend()].dead) == bool(phases), "as with pod failover, which is faster"
+    slices = [endpoint_slice(pods_on(2))]
+    planned = plan([service()], slices, phases, planned, now=59, forgetting_time=49)
+    assert backends(planned) == ["10.0.2.1 8080"]
+    assert plan([service()], slices, phases, planned, now=61, forgetting_time=51) == Plan()
+
+
+def test_a_pause_leaves_no_detour():
+    slices = [endpoint_slice(pods_on(1, 3))]
+    assert plan([service()], slices, {}, plan([service()], slices)) == Plan()
+
+
+def test_after_a_reboot_only_the_former_pods_are_avoided_until_their_slice_drops_them():
+    living, former, new = pod("10.0.1.1", "node-1"), pod("10.0.3.1", "node-3"), pod("10.0.3.2", "node-3")
+    planned = plan([service()], [endpoint_slice([living, former])])
+    for phase, pods, expected in (
+        (Phase.DOWN, [living, former, new], ["10.0.1.1 8080"]),
+        (Phase.RETURNED, [living, former, new], ["10.0.1.1 8080", "10.0.3.2 8080"]),
+        (Phase.RETURNED, [living, new], ["10.0.1.1 8080", "10.0.3.2 8080"]),
+        (Phase.RETURNED, [living, former, new], None),
+    ):
+        planned = plan([service()], [endpoint_slice(pods)], {"node-3": phase}, planned)
+        assert backends(planned) == expected
 
 
 @pytest.mark.parametrize(
@@ -134,8 +206,14 @@ def test_a_detour_is_only_for_sources_that_are_surely_admitted(ranges, sources):
 
 
 def test_a_huge_service_does_not_take_the_room_of_others(monkeypatch):
-    monkeypatch.setattr(planning, "MAX_SIZE", 6)
+    monkeypatch.setattr(port_pods, "MAX_SIZE", 6)
     sizes = {"a": 3, "b": 2, "c": 2, "d": 2}
     services = [service(name, [f"192.0.2.{ord(name)}"]) for name in sizes]
     slices = [endpoint_slice(pods_on(3, *[1] * (size - 1)), name) for name, size in sizes.items()]
     assert plan(services, slices).services == {"default/b", "default/c", "default/d"}
+
+
+def test_vips_get_their_room_before_cluster_ips(monkeypatch):
+    monkeypatch.setattr(port_pods, "MAX_SIZE", 4)
+    slices = [endpoint_slice(pods_on(3, 1), "a"), endpoint_slice(pods_on(3, 1, 1))]
+    assert plan([internal("a"), service()], slices).services == {"default/web"}

@@ -1,0 +1,182 @@
+"""Sorts the pods of each port of a Service into those that get new flows, and those of gone nodes.  No I/O.
+
+The result is also the planner's memory.  The next plan learns from it which pods a node had before it was
+down, and which of them their EndpointSlices have dropped lately.
+"""
+
+from __future__ import annotations
+
+import socket
+from array import array
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf
+from typing import Final, NamedTuple, TypeAlias
+
+from crier.kube.model.endpoints import EndpointNodes
+from crier.kube.model.pool import PoolIndex
+from crier.kube.model.ready_pods import ReadyPod, ReadyPods
+from crier.kube.model.service import Service
+from crier.net.packets import ip_to_bytes
+from speaker.features.dead_nodes.timeline import Phase
+
+MAX_SIZE: Final = 50_000
+"""Limit for the sum over all Services of ports times pods, plus source ranges.  The largest are left out."""
+_PROTOCOLS: Final = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP, "SCTP": socket.IPPROTO_SCTP}
+
+Backend: TypeAlias = tuple[bytes, int]
+"""The address and the port of a pod."""
+
+
+class PortKey(NamedTuple):
+    """Names a port of a Service in one IP family."""
+
+    service: str
+    port_hash: int
+    address_size: int
+
+
+class GonePod(NamedTuple):
+    """A pod of a gone node."""
+
+    node: str
+    is_former: bool
+    """True if it has been ready ever since a time before its node was down."""
+    dropped_at: float = inf
+    """When it has stopped being ready in its EndpointSlice."""
+
+
+class PortPods(NamedTuple):
+    """The pods of a port that has, or lately had, a ready pod on a gone node."""
+
+    protocol: int
+    port: int
+    """The Service's port."""
+    gone: Mapping[Backend, GonePod]
+    remaining: AbstractSet[Backend]
+    """The ready pods that are not avoided."""
+    chosen: tuple[Backend, ...]
+    """Those of them that this node's kube-proxy would use, by their topology hints."""
+    avoided: tuple[Backend, ...]
+    """The avoided pods that kube-proxy uses now, or may still have in its rules."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Inputs:
+    """All that a plan depends on."""
+
+    node: str
+    zone: str
+    addresses: Mapping[str, Collection[bytes]]
+    """This node, its zone, and the own addresses of this node and the gone ones."""
+    phases: Mapping[str, Phase]
+    living: AbstractSet[bytes]
+    """The addresses on gone nodes that have sent a packet."""
+    services: Mapping[str, Service]
+    slices: Collection[EndpointNodes]
+    pools: PoolIndex
+    earlier: Mapping[PortKey, PortPods]
+    """The result of the last plan."""
+    now: float
+    forgetting_time: float
+    """The pods that were dropped before this time no longer count."""
+    lb_class: str = ""
+    in_cluster: bool = True
+    """`--avoid-dead-nodes-in-cluster`."""
+    is_ipvs: bool = False
+    """True if that is kube-proxy's mode."""
+
+
+def sort_pods(inputs: Inputs, slices: Mapping[str, Sequence[EndpointNodes]]) -> dict[PortKey, PortPods]:
+    """Return the pods of all ports that a gone node affects.  `slices`: those of each Service."""
+    sorter, room = _Sorter(inputs), MAX_SIZE
+    ports: dict[PortKey, PortPods] = {}
+    for _, size, key in sorted(_find_affected(inputs, slices)):
+        if size <= room:
+            room -= size
+            pods = [ReadyPods.unpack(each.ready_pods) for each in slices.get(key, ())]
+            ports.update(sorter.sort(inputs.services[key], pods))
+    return ports
+
+
+def _find_affected(
+    inputs: Inputs, slices: Mapping[str, Sequence[EndpointNodes]]
+) -> Iterator[tuple[bool, int, str]]:
+    """Yield for each Service that may need a detour: whether it lacks a VIP, its size, and its key."""
+    gone, remembered = set(map(hash, inputs.phases)), {key.service for key in inputs.earlier}
+    for key, service in inputs.services.items():
+        nodes = array("q", b"".join(each.ready for each in slices.get(key, ())))
+        is_served = service.is_served_by(inputs.lb_class)
+        if (key in remembered or not gone.isdisjoint(nodes)) and (is_served or inputs.in_cluster):
+            yield not is_served, len(service.ports) * len(nodes) + len(service.source_ranges), key
+
+
+class _Sorter:
+    """Sorts the pods of one Service at a time.  It knows nodes and zones by their hashes, as pods do."""
+
+    def __init__(self, inputs: Inputs) -> None:
+        self._inputs, self._node, self._zone = inputs, hash(inputs.node), hash(inputs.zone)
+        self._gone_nodes = {hash(name): name for name in inputs.phases}
+        self._steps = {name: phase.steps for name, phase in inputs.phases.items()}
+
+    def sort(self, service: Service, slices: Sequence[ReadyPods]) -> Iterator[tuple[PortKey, PortPods]]:
+        for port, port_hash in zip(service.ports, array("q", service.port_hashes), strict=True):
+            for address_size, ready in _list_ready(slices, port_hash).items():
+                key = PortKey(service.key, port_hash, address_size)
+                if port.protocol in _PROTOCOLS and (gone := self._list_gone(key, ready)):
+                    yield key, self._choose(_PROTOCOLS[port.protocol], port.port, ready, gone)
+
+    def _list_gone(self, key: PortKey, ready: Mapping[Backend, ReadyPod]) -> dict[Backend, GonePod]:
+        earlier = self._inputs.earlier[key].gone if key in self._inputs.earlier else {}
+        gone = {
+            backend: pod._replace(dropped_at=min(pod.dropped_at, self._inputs.now))
+            for backend, pod in earlier.items()
+            if backend not in ready and pod.dropped_at >= self._inputs.forgetting_time
+        }
+        for backend, pod in ready.items():
+            if node := self._gone_nodes.get(pod.node):
+                steps = self._steps[node]
+                is_former = not steps.redirects or earlier.get(backend) == GonePod(node, is_former=True)
+                if is_former or steps.avoids_new_pods:
+                    gone[backend] = GonePod(node, is_former)
+        return gone
+
+    def _choose(
+        self, protocol: int, port: int, ready: Mapping[Backend, ReadyPod], gone: Mapping[Backend, GonePod]
+    ) -> PortPods:
+        unwanted = gone.keys() & ready.keys()
+        # The pods of a node that replies may work.  A false alarm must not overload the few others.
+        if 2 * len(unwanted) > len(ready):
+            unwanted = {each for each in unwanted if self._steps[gone[each].node].avoids_majority}
+        remaining = {backend: pod for backend, pod in ready.items() if backend not in unwanted}
+        avoided = unwanted.intersection(self._select_near(ready)) | (gone.keys() - ready.keys())
+        chosen = self._select_near(remaining)
+        return PortPods(protocol, port, gone, remaining.keys(), tuple(sorted(chosen)), tuple(sorted(avoided)))
+
+    def _select_near(self, pods: Mapping[Backend, ReadyPod]) -> Iterable[Backend]:
+        """Apply the topology hints as kube-proxy does: only if all pods have some, and one is for here."""
+        if all(pod.for_nodes for pod in pods.values()) and (
+            near := [backend for backend, pod in pods.items() if self._node in pod.for_nodes]
+        ):
+            return near
+        if all(pod.for_zones for pod in pods.values()):
+            return [backend for backend, pod in pods.items() if self._zone in pod.for_zones] or pods
+        return pods
+
+
+def pair_with_addresses(pods: Iterable[ReadyPod]) -> Iterator[tuple[bytes, ReadyPod]]:
+    """Yield the pods with their addresses, except those that have a host name instead."""
+    for pod in pods:
+        with suppress(ValueError):
+            yield ip_to_bytes(pod.address), pod
+
+
+def _list_ready(slices: Iterable[ReadyPods], port_hash: int) -> dict[int, dict[Backend, ReadyPod]]:
+    """Return a port's ready pods, by the size of their address.  Each slice can have another targetPort."""
+    ready: dict[int, dict[Backend, ReadyPod]] = {4: {}, 16: {}}
+    for each in slices:
+        for address, pod in pair_with_addresses(each.pods if port_hash in each.ports else ()):
+            ready[len(address)][address, each.ports[port_hash]] = pod
+    return ready

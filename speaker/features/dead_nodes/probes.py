@@ -1,0 +1,66 @@
+"""Asks gone nodes and their pods for a packet, with one SYN for each address.
+
+Nothing here reads the reply.  The rules record any packet from these addresses, so a pod also counts as alive
+if a NetworkPolicy drops the probe, but the pod talks to a client.
+"""
+
+from __future__ import annotations
+
+import random
+import socket
+from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final, TypeAlias
+
+from crier.net.tcp_check import find_family, make_half_open
+from speaker.features.dead_nodes.plan import Plan
+
+CLOSED_PORT: Final = 9
+"""The port of the discard protocol.  A pod's kernel refuses the SYN, so no application sees it."""
+SAMPLE_SIZE: Final = 4
+"""Number of a node's addresses that get a probe in one round, besides its own and those of redirects."""
+MAX_PROBES: Final = 512
+"""Limit for the probes of one round."""
+
+Probe: TypeAlias = tuple[bytes, int]
+"""An address and a TCP port."""
+
+
+def choose_probes(
+    plan: Plan,
+    own_ports: Mapping[str, Collection[Probe]],
+    living: Mapping[str, AbstractSet[bytes]],
+    rng: random.Random,
+) -> dict[str, dict[bytes, int]]:
+    """Return for each node the addresses to ask, each with a port.  Does no I/O.
+
+    `own_ports`: a port at each node's own addresses that firewalls are likely to admit.
+    """
+    by_node: dict[str, list[bytes]] = {}
+    for address, node in plan.watched.items():
+        by_node.setdefault(node, []).append(address)
+    # After a reboot, a new pod can have the address of a redirect.  It replies long before it is ready.
+    redirected = {frontend.address for frontend in plan.list_redirected()}
+    room, probes = MAX_PROBES // max(len(by_node), 1), {}
+    for node, addresses in by_node.items():
+        known = [each for each in addresses if each in living.get(node, ())]
+        urgent = [each for each in addresses if each in redirected]
+        chosen = (*_sample(known, 1, rng), *_sample(addresses, SAMPLE_SIZE, rng), *_sample(urgent, room, rng))
+        probes[node] = dict.fromkeys(chosen, CLOSED_PORT) | dict(own_ports.get(node, ()))
+    return probes
+
+
+def _sample(addresses: list[bytes], limit: int, rng: random.Random) -> list[bytes]:
+    return rng.sample(addresses, min(limit, len(addresses)))
+
+
+def send(probes: Iterable[Probe]) -> None:
+    """Send the SYNs through this node's kernel, without waiting."""
+    for packed, port in probes:
+        address = str(ip_address(packed))
+        kind = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
+        with suppress(OSError), socket.socket(find_family(address), kind) as sock:
+            make_half_open(sock)
+            sock.connect((address, port))
