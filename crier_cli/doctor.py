@@ -16,6 +16,7 @@ import msgspec
 import trio
 
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
+from crier.diagnosis.checks.node_death import describe_node_death
 from crier.diagnosis.checks.nodes import report_pod_failover_inactive
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
@@ -163,8 +164,8 @@ async def examine(command: Command, options: ReadOptions) -> tuple[ClusterState,
         nursery.start_soon(review)
         cluster = await read_cluster_best_effort(command, options)
     with waiting_for(DIAGNOSIS):
-        # Hints about options for a faster failover.  `crier status` does not show them.
-        advice = [*report_pod_failover_inactive(cluster)]
+        # How long a node's death would last, and what shortens it.  `crier status` does not show that.
+        advice = [*describe_node_death(cluster), *report_pod_failover_inactive(cluster)]
         with suppress(NotRead):
             advice += describe_bgp_failover(cluster)
         findings = (*permissions, *diagnose(cluster), *advice)

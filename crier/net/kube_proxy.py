@@ -5,10 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from itertools import chain, islice
-from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 import h11
-import msgspec
 import trio
 
 from crier.net.own_address import is_own_address
@@ -33,9 +32,6 @@ _KEPT_LINE: Final = re.compile(rf"^{SYNC_METRICS}(?:last_|endpoint_changes_pendi
 """Matches the times of the last change and sync, and a gauge that kube-proxy has from its start."""
 _READ_SIZE: Final = 64 * 1024
 _NO_LOCAL_ENDPOINTS: Final = re.compile(r'"localEndpoints":\s*0\b')
-_LAST_QUEUED: Final = re.compile(
-    r"^kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds\S* (\d+(?:\.\d+)?(?:e\+\d\d)?)$", re.MULTILINE
-)
 
 State: TypeAlias = Literal["works", "unhealthy", "silent", "absent"]
 
@@ -47,23 +43,6 @@ class Reply(NamedTuple):
 
     state: State
     text: str = ""
-
-
-class _ModeWire(msgspec.Struct):
-    masqueradebit: Annotated[int, msgspec.Meta(ge=0, le=31)] = 14
-
-
-class _ConfigWire(msgspec.Struct):
-    """kube-proxy's configuration, in lower case: the case of its names depends on the version."""
-
-    mode: str = ""
-    iptables: _ModeWire = msgspec.field(default_factory=_ModeWire)
-    """It also counts for IPVS."""
-    nftables: _ModeWire = msgspec.field(default_factory=_ModeWire)
-
-
-class _ConfigzWire(msgspec.Struct):
-    config: _ConfigWire = msgspec.field(name="kubeproxy.config.k8s.io")
 
 
 class _Body:
@@ -175,27 +154,12 @@ async def counts_no_local_endpoints(hosts: Iterable[str], port: int) -> bool:
     return bool(bodies) and all(_NO_LOCAL_ENDPOINTS.search(body) for body in bodies)
 
 
-async def fetch_metrics(own_addresses: Iterable[str] = ()) -> str:
+async def fetch_metrics(own_addresses: Iterable[str]) -> str:
     """Return the metrics about kube-proxy's syncs; "" unless the whole response could be read."""
     return (await get_from_metrics_port(own_addresses, "/metrics")).text
 
 
-async def fetch_time_of_last_change() -> float:
-    """Return the Unix time at which kube-proxy has last learned of a changed Service; 0 if it is unknown."""
-    return max(map(float, _LAST_QUEUED.findall(await fetch_metrics())), default=0.0)
-
-
-async def kube_proxy_mode(own_addresses: Iterable[str] = ()) -> str:
+async def kube_proxy_mode(own_addresses: Iterable[str]) -> str:
     """Return `iptables`, `ipvs` or `nftables`; "" if kube-proxy does not respond."""
     response = await get_from_metrics_port(own_addresses, "/proxyMode")
     return response.text[:32].strip() if response.state == "works" else ""
-
-
-async def fetch_masquerade_mark() -> int | None:
-    """Return the packet mark with which kube-proxy requests masquerading; None if no kube-proxy responds."""
-    response = await get_from_loopback(METRICS_PORT, "/configz")
-    try:
-        config = msgspec.json.decode(response.text.lower(), type=_ConfigzWire).config
-    except (msgspec.DecodeError, RecursionError):
-        return None
-    return 1 << (config.nftables if config.mode == "nftables" else config.iptables).masqueradebit

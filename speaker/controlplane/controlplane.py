@@ -23,6 +23,7 @@ import trio
 
 from crier.kube.client import Api
 from crier.kube.events import Recorder
+from crier.kube.model.node import list_addresses
 from crier.ops import heap, logs, process_metrics
 from crier.ops.containment import Failures
 from crier.ops.gc_tuning import collect_regularly
@@ -91,7 +92,12 @@ class ControlPlane:
         self._partition = PartitionTimer()
         self._recorder = Recorder(api, events.COMPONENT, host=hello.node)
         self._failures = Failures(lambda failure: self._record_event(events.part_failed(hello.node, failure)))
-        self._kube_proxy = KubeProxyWatch(hello.node, self._record_event, link.send)
+        self._kube_proxy = KubeProxyWatch(
+            hello.node,
+            self._record_event,
+            link.send,
+            lambda: list_addresses(self.watches.nodes.objects.get(hello.node)),
+        )
         self.reboot_check = RebootCheck()
         self.dataplane = dataplane = DataPlaneState(hello)
         self.watches = watches = Watches(settings)

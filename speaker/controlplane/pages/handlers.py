@@ -23,11 +23,13 @@ from crier.election.reasons import ServedByNode
 from crier.inspect.speaker_documents import (
     Connection,
     ControlPlaneStatus,
+    DetourSettings,
     KeepingStatus,
     Mistake,
     SpeakerDocument,
     WhyDocument,
 )
+from crier.kube.model.node import list_addresses
 from crier.ops.clock import unix_time
 from crier.ops.http.server import Handler, Queried, Response
 from speaker.controlplane.bgp.controller import BgpController
@@ -103,6 +105,13 @@ class Documents:
             # About keeping connections alive when a VIP moves.  `add_status` fills in the other fields.
             keeping=KeepingStatus(connections=connections),
             planned_moves=self._settings.planned_moves,
+            detour=DetourSettings(
+                has_gossip=self._settings.membership,
+                for_vips=self._settings.avoid_dead_nodes,
+                in_cluster=self._settings.avoid_dead_nodes_in_cluster,
+                connection_wait=self._settings.connection_wait,
+                pod_failover=self._settings.pod_failover,
+            ),
         )
         head = self._features.add_status(head)
         return Response.long_json(
@@ -135,7 +144,15 @@ class Documents:
     async def _host(self) -> Response:
         speakers = self._watches.list_gossip_peers()
         members = self._dataplane.member_statuses
-        return Response.json(await host.document(self._settings, members, speakers, ping=self.pings.ping))
+        document = await host.document(
+            self._settings,
+            members,
+            speakers,
+            ping=self.pings.ping,
+            own_addresses=list_addresses(self._watches.nodes.objects.get(self._dataplane.hello.node)),
+            network=self._dataplane.addresses,
+        )
+        return Response.json(document)
 
     async def _why_with_query(self, query: Mapping[str, str], *, sends_datagrams: bool = False) -> Response:
         """Return a part of `/why`.  With `service`, first test its VIPs by ARP, and their ports."""

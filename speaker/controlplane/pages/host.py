@@ -1,7 +1,7 @@
 """Builds the speaker's JSON document `/host` for `crier doctor`.
 
-It has the node's kernel settings, interfaces, routes and clock, kube-proxy's mode, and the results of tests
-of the other speakers' gossip ports.  Values that cannot be read are left out.
+It has the node's kernel settings, interfaces, routes and clock, who translates Services, and the results of
+tests of the other speakers' gossip ports.  Values that cannot be read are left out.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import fcntl
 import os
 import socket
 import struct
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeAlias
@@ -18,17 +18,27 @@ from typing import Final, TypeAlias
 import trio
 from msgspec.structs import replace
 
-from crier.inspect.speaker_documents import HostDocument, KernelRoute, PortCheck, SpeakerInterface
+from crier.inspect.speaker_documents import (
+    HostDocument,
+    KernelRoute,
+    NetfilterUse,
+    PortCheck,
+    SpeakerInterface,
+)
 from crier.net.kernel_tables import RTPROT_CRIER, check_default_gateways, list_bridges
 from crier.net.kube_proxy import kube_proxy_mode
+from crier.net.kube_proxy_state import fetch_config
 from crier.net.tcp_check import explain, find_connect_error
+from crier.ops.capabilities import Capability, find_missing
 from crier.ops.clock import unix_time
 from crier.ops.settings.flags import SettingsError
 from speaker.controlplane.cluster.gossip_peers import GossipPeer
 from speaker.controlplane.pages import path_check
 from speaker.controlplane.pages.kernel_routes import read_routes
 from speaker.excluded_interfaces import read_patterns_in_child
-from speaker.ipc.messages import MemberPinged, MemberStatus, PingMember
+from speaker.installation import Installation
+from speaker.ipc.messages import MemberPinged, MemberStatus, NodeAddresses, PingMember
+from speaker.netfilter_bypass import find_netfilter_use
 from speaker.settings import Settings
 
 SYSCTLS: Final = ("rp_filter", "arp_ignore", "arp_announce", "forwarding")
@@ -68,10 +78,13 @@ async def document(
     speakers: Iterable[GossipPeer] = (),
     *,
     ping: Ping,
+    own_addresses: Sequence[str] = (),
+    network: NodeAddresses | None = None,
 ) -> HostDocument:
     """Return the `/host` document, in less than five seconds.
 
     `speakers`: the other speakers, as Kubernetes knows them.  Gossip forgets a dead member.
+    `own_addresses`: those of the Node.  `network`: the data plane's report about the interfaces.
     """
     links = await trio.to_thread.run_sync(interfaces, abandon_on_cancel=True)
     link_settings, drops = sysctls(), count_rp_filter_drops()
@@ -81,6 +94,7 @@ async def document(
     bridges: list[str] = []
     ports: list[PortCheck] = []
     exclude_problem = kube_proxy = ""
+    has_proxy_config, netfilter_use = False, NetfilterUse.UNKNOWN
     neighbours = path_check.SharedNeighbours()
 
     async def add_excluded() -> None:
@@ -97,9 +111,17 @@ async def document(
         with suppress(OSError):
             bridges.extend(await trio.to_thread.run_sync(list_bridges, abandon_on_cancel=True))
 
-    async def read_kube_proxy_mode() -> None:
-        nonlocal kube_proxy
-        kube_proxy = await kube_proxy_mode()
+    async def ask_kube_proxy() -> None:
+        nonlocal kube_proxy, has_proxy_config
+        kube_proxy = await kube_proxy_mode(own_addresses)
+        has_proxy_config = await fetch_config(own_addresses) is not None
+
+    async def look_for_plugin() -> None:
+        nonlocal netfilter_use
+        if network is not None:
+            netfilter_use = await trio.to_thread.run_sync(
+                find_netfilter_use, Installation.of(settings), network, abandon_on_cancel=True
+            )
 
     async def check(member: MemberStatus) -> None:
         ports.append(await _check_speaker(member, settings, ping, neighbours))
@@ -108,7 +130,8 @@ async def document(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(add_excluded)
             nursery.start_soon(add_routes)
-            nursery.start_soon(read_kube_proxy_mode)
+            nursery.start_soon(ask_kube_proxy)
+            nursery.start_soon(look_for_plugin)
             for member in _choose_speakers(settings, members, speakers):
                 nursery.start_soon(check, member)
     with trio.move_on_after(NEIGHBOR_READ_TIMEOUT):  # the checks have filled the table
@@ -121,6 +144,9 @@ async def document(
         exclude_l2=tuple(excluded),
         exclude_l2_problem=exclude_problem,
         kube_proxy=kube_proxy,
+        has_proxy_config=has_proxy_config,
+        netfilter_use=netfilter_use,
+        lacks_net_admin=bool(find_missing(Capability.NET_ADMIN)),
         gossip=tuple(replace(port, mac=neighbours.macs.get(port.address, "")) for port in ports),
         routes=tuple(routes),
         has_gateway=gateways,

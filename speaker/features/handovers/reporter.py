@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from crier.kube.model.node import Node
+from crier.kube.model.node import Node, list_addresses
 from crier.kube.model.states import (
     FAILED_TARGETS_ANNOTATION,
     IDLE_AT_ANNOTATION,
@@ -168,7 +168,10 @@ class HandoverReporter:
             idle = await trio.to_thread.run_sync(self._idle_vips.find_idle, vips, abandon_on_cancel=True)
             # A network plugin that replaces kube-proxy may bypass conntrack, and then every VIP looks idle.
             # So trust conntrack only if it has shown a DNAT for a VIP, or if kube-proxy responds.
-            if idle and not self._idle_vips.has_seen_dnat and not await kube_proxy_mode():
+            own_addresses = list_addresses(
+                self._context.cluster.nodes.objects.get(self._context.settings.node_name)
+            )
+            if idle and not self._idle_vips.has_seen_dnat and not await kube_proxy_mode(own_addresses):
                 idle = set()
             found = (each for each in handovers if idle.issuperset(each.addresses))
             self._idle_times = self._handovers.update_idle_times(found, unix_time())

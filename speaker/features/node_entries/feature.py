@@ -10,6 +10,7 @@ the node off.
 from __future__ import annotations
 
 import socket
+from collections.abc import Iterable
 from itertools import product
 from math import inf
 from typing import Final
@@ -20,6 +21,7 @@ from crier.election.cluster_state import ClusterView
 from crier.election.reasons import pools_offer_node_addresses
 from crier.kube import resources
 from crier.kube.model.addresses import Address, parse_valid_addresses
+from crier.kube.model.node import list_addresses
 from crier.kube.model.node_entry_report import MAX_LISTENING_PORTS, SpeakerReport
 from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NODE_ENTRY_REPORT_ANNOTATION
 from crier.kube.model.node_report import lease_document
@@ -104,7 +106,8 @@ class ReportWriter(Writer):
     async def _collect(self) -> SpeakerReport:
         addresses = self._dataplane.addresses
         gateways = tuple(parse_valid_addresses(addresses.default_gateways if addresses else ()))
-        report = SpeakerReport(self._gossip_port, await has_ipvs(), gateways, omits_ports=True)
+        is_ipvs = await has_ipvs(list_addresses(self._cluster.nodes.objects.get(self._node)))
+        report = SpeakerReport(self._gossip_port, is_ipvs, gateways, omits_ports=True)
         if not self.own_addresses:
             self._ports = None
             return report
@@ -152,9 +155,9 @@ class ReportWriter(Writer):
         return trio.current_time() + CHECK_INTERVAL if report else inf
 
 
-async def has_ipvs() -> bool:
+async def has_ipvs(own_addresses: Iterable[str]) -> bool:
     """Return whether kube-proxy runs in IPVS mode.  If kube-proxy does not respond, its interface tells."""
-    if mode := await kube_proxy_mode():
+    if mode := await kube_proxy_mode(own_addresses):
         return mode == "ipvs"
     try:
         socket.if_nametoindex(IPVS_INTERFACE)

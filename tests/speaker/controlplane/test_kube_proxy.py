@@ -28,24 +28,6 @@ async def test_a_kube_proxy_is_found_at_the_ipv6_loopback_address(monkeypatch):
     assert watch.works
 
 
-@pytest.mark.parametrize(
-    ("config", "mark"),
-    [
-        ('{"Mode": "ipvs", "IPTables": {"MasqueradeBit": 15}, "NFTables": {"MasqueradeBit": 14}}', 0x8000),
-        ('{"mode": "nftables", "iptables": {"masqueradeBit": 14}, "nftables": {"masqueradeBit": 0}}', 1),
-        ('{"iptables": {"masqueradeBit": 32}}', None),
-        ("", None),
-    ],
-)
-async def test_the_masquerade_mark_is_that_of_kube_proxys_mode(monkeypatch, config, mark):
-    async def http_get(host, port, path):
-        text = f'{{"kubeletconfig": {{}}, "kubeproxy.config.k8s.io": {config}}}'
-        return Reply("works", text) if (host, port, path) == ("::1", 10249, "/configz") else Reply("absent")
-
-    monkeypatch.setattr(kube_proxy, "http_get", http_get)
-    assert await kube_proxy.fetch_masquerade_mark() == mark
-
-
 async def test_few_queries_while_kube_proxy_works_and_a_failure_is_known_soon(monkeypatch, autojump_clock):
     """Each query takes processor time."""
     state, asked = "works", []
