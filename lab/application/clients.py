@@ -1,4 +1,4 @@
-"""Sends requests to the application at fixed rates, and prints each `Attempt` as a JSON array.
+"""Sends requests to the application at steady rates, and prints each `Attempt` as a JSON array.
 
     python -m lab.application.clients --netns NAME --seconds 300 TARGET...
 
@@ -13,6 +13,7 @@ import argparse
 import asyncio
 import json
 import os
+import random
 import signal
 import socket
 import sys
@@ -28,7 +29,7 @@ from lab.host import netns
 
 READY: Final = "ready"
 INTERVALS: Final = {"connect": 0.05, "request": 0.1, "query": 0.05, "stream": 0.25, "busy": 0.5}
-"""Seconds between two attempts; for `stream` and `busy`, of each flow."""
+"""Mean seconds between two attempts; for `stream` and `busy`, of each flow."""
 WARM_UP: Final = 20
 """The number of attempts in a row that must succeed before the measurement."""
 REQUEST: Final = b"GET / HTTP/1.1\r\nHost: application\r\n\r\n"
@@ -93,7 +94,8 @@ class Client:
     async def _repeat(self, open_socket: OpenSocket, send: Send, seconds: float) -> None:
         while not self._stopped.is_set():
             self._tasks.create_task(self._attempt(open_socket, send, seconds))
-            await asyncio.sleep(INTERVALS[self._target.kind])
+            # In step with a round-robin balancer, one client would get all the failures.
+            await asyncio.sleep(INTERVALS[self._target.kind] * random.uniform(0.5, 1.5))
 
     async def _attempt(self, open_socket: OpenSocket, send: Send, seconds: float) -> None:
         began_at = time.time()
