@@ -27,6 +27,7 @@ pytest.register_assert_rewrite(
     "tests.bgp_lite.simulated_router",
     "tests.crier_cli.command",
     "tests.crier.diagnosis.findings",
+    "tests.e2e.dead_nodes.site",
     "tests.e2e.drill.site",
     "tests.e2e.switches.site",
     "tests.e2e.probed_cluster",
@@ -51,7 +52,8 @@ os.environ["CRIER_NO_CLIENT_TEST"] = "1"
 
 LABS: Final = (
     *("e2e/routed", "e2e/test_demo", "e2e/migration", "e2e/test_", "e2e/dynamic_pools", "e2e/image"),
-    *("e2e/switches", "e2e/drill", "e2e/applications", "crier_cli/test_lan", "e2e/interop", "bgp_lite"),
+    *("e2e/dead_nodes", "e2e/switches", "e2e/drill", "e2e/applications", "crier_cli/test_lan"),
+    *("e2e/interop", "bgp_lite"),
 )
 """The paths at the front of the queue, the longest tests first."""
 WITHOUT_TIMERS: Final = ("e2e/installers", "e2e/kernels", "e2e/differential", "manifests")
