@@ -2,9 +2,9 @@
 
 `/configz` has three shapes, and the case of its names differs, too:
 
-- Up to Kubernetes 1.30, the internal type, with `MasqueradeAll` and `MinSyncPeriod` in the section of each
-  mode, and one comma-separated `ClusterCIDR`.
-- From 1.31, the internal type with `Linux.MasqueradeAll`, `MinSyncPeriod` and `DetectLocal.ClusterCIDRs`.
+- Up to Kubernetes 1.30, the internal type, with `MasqueradeAll` in the section of each mode, and one
+  comma-separated `ClusterCIDR`.
+- From 1.31, the internal type with `Linux.MasqueradeAll` and `DetectLocal.ClusterCIDRs`.
 - The versioned type v1alpha1, which is to replace the internal one, and has the fields of the first shape.
 """
 
@@ -20,7 +20,6 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 import msgspec
 
 from crier.net import kube_proxy
-from crier.ops.settings.duration import parse_duration
 
 _TIMESTAMP: Final = re.compile(
     rf"^{kube_proxy.SYNC_METRICS}last_(queued_)?timestamp_seconds(\S*) "
@@ -30,7 +29,6 @@ _TIMESTAMP: Final = re.compile(
 """Matches the time of the last queued change, or of the last sync.  Newer versions label the IP family."""
 _BIT = Annotated[int, msgspec.Meta(ge=0, le=31)]
 _INTERFACE = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{0,15}\Z")]
-_DURATION = Annotated[str, msgspec.Meta(max_length=32)]
 
 
 class ProxyConfig(NamedTuple):
@@ -48,8 +46,6 @@ class ProxyConfig(NamedTuple):
     """At most one for each IP family.  With `ClusterCIDR`, a family without one has no detection."""
     interface: str = ""
     """The name of the bridge, or the prefix, in the two modes that use one."""
-    min_sync_period: float = 1.0
-    """Shortest time in seconds between two syncs."""
 
 
 class ProxyProgress(NamedTuple):
@@ -65,7 +61,6 @@ class ProxyProgress(NamedTuple):
 class _ModeWire(msgspec.Struct):
     masqueradebit: _BIT | None = None
     masqueradeall: bool = False
-    minsyncperiod: _DURATION = ""
 
 
 class _LinuxWire(msgspec.Struct):
@@ -83,13 +78,11 @@ class _ConfigWire(msgspec.Struct):
 
     mode: Literal["", "iptables", "ipvs", "nftables"] = ""
     iptables: _ModeWire = msgspec.field(default_factory=_ModeWire)
-    ipvs: _ModeWire = msgspec.field(default_factory=_ModeWire)
     nftables: _ModeWire = msgspec.field(default_factory=_ModeWire)
     linux: _LinuxWire = msgspec.field(default_factory=_LinuxWire)
     detectlocalmode: Literal["", "ClusterCIDR", "NodeCIDR", "BridgeInterface", "InterfaceNamePrefix"] = ""
     detectlocal: _DetectLocalWire = msgspec.field(default_factory=_DetectLocalWire)
     clustercidr: str = ""
-    minsyncperiod: _DURATION = ""
 
 
 class _ConfigzWire(msgspec.Struct):
@@ -122,10 +115,9 @@ def _lower_names(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 def _convert(config: _ConfigWire) -> ProxyConfig:
     defaults = ProxyConfig()
     mode = config.mode or defaults.mode
-    of_mode = {"iptables": config.iptables, "ipvs": config.ipvs, "nftables": config.nftables}[mode]
     # IPVS masquerades with iptables, and so by its settings.
-    masquerading = config.iptables if mode == "ipvs" else of_mode
-    bit, period = masquerading.masqueradebit, config.minsyncperiod or of_mode.minsyncperiod
+    masquerading = config.nftables if mode == "nftables" else config.iptables
+    bit = masquerading.masqueradebit
     interfaces = {
         "BridgeInterface": config.detectlocal.bridgeinterface,
         "InterfaceNamePrefix": config.detectlocal.interfacenameprefix,
@@ -139,7 +131,6 @@ def _convert(config: _ConfigWire) -> ProxyConfig:
         detect_local=config.detectlocalmode or defaults.detect_local,
         cluster_cidrs=_parse_cidrs(config.detectlocal.clustercidrs or config.clustercidr.split(",")),
         interface=interfaces.get(config.detectlocalmode, ""),
-        min_sync_period=max(0.0, float(parse_duration(period))) if period else defaults.min_sync_period,
     )
 
 

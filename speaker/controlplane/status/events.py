@@ -101,7 +101,7 @@ def kube_proxy(node: str, problem: str) -> Event:
     return Event(about, "Warning", "KubeProxyFailed", message)
 
 
-def pods_avoided(node: str, *, in_cluster: bool = False) -> Event:
+def pods_avoided(node: str, *, in_cluster: bool) -> Event:
     """Return the event which says that the speakers avoid a node's pods.  `in_cluster`: not only for VIPs."""
     targets = "VIPs and ClusterIPs" if in_cluster else "VIPs"
     proxies = ", and after the hiccup time those of proxies" if in_cluster else ""

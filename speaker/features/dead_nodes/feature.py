@@ -237,9 +237,10 @@ class DeadNodeAvoidance(Feature):
 
     def _claim(self) -> None:
         before, self._claimed = self._claimed, self._written if self._takes_effect else Plan()
+        in_cluster = self._context.settings.avoid_dead_nodes_in_cluster
         for node in sorted(self._claimed.nodes - before.nodes):
             if self._context.dataplane.should_report_node(node):
-                self._context.record_event(events.pods_avoided(node))
+                self._context.record_event(events.pods_avoided(node, in_cluster=in_cluster))
 
     async def _check_detour(self) -> None:
         """Check that the detour is right and takes effect.  That can be slow, so the table does not wait."""

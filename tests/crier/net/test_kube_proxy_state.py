@@ -45,7 +45,7 @@ def configz(**config):
                 NFTables={"MasqueradeBit": 14},
                 ClusterCIDR="10.244.0.0/16, fd00::/48",
             ),
-            ProxyConfig("ipvs", 0x8000, masquerade_all=True, cluster_cidrs=CIDRS, min_sync_period=0),
+            ProxyConfig("ipvs", 0x8000, masquerade_all=True, cluster_cidrs=CIDRS),
         ),
         (
             configz(
@@ -55,7 +55,7 @@ def configz(**config):
                 DetectLocal={"BridgeInterface": "br0", "ClusterCIDRs": ["10.244.0.1/16", "10.9.0.0/16"]},
                 MinSyncPeriod="1m0.5s",
             ),
-            ProxyConfig(masquerade_all=True, cluster_cidrs=CIDRS[:1], min_sync_period=60.5),
+            ProxyConfig(masquerade_all=True, cluster_cidrs=CIDRS[:1]),
         ),
         (
             configz(
@@ -65,9 +65,7 @@ def configz(**config):
                 detectLocalMode="InterfaceNamePrefix",
                 detectLocal={"bridgeInterface": "br0", "interfaceNamePrefix": "Cali"},
             ),
-            ProxyConfig(
-                "nftables", 1, detect_local="InterfaceNamePrefix", interface="Cali", min_sync_period=0.5
-            ),
+            ProxyConfig("nftables", 1, detect_local="InterfaceNamePrefix", interface="Cali"),
         ),
     ],
     ids=["defaults", "1.29", "1.31", "v1alpha1"],
@@ -88,7 +86,6 @@ def test_each_shape_of_the_configuration_is_read(text, expected):
         configz(detectLocalMode="BridgeInterface", detectLocal={"bridgeInterface": "x" * 16}),
         configz(clusterCIDR="010.244.0.0/16"),
         configz(iptables={"masqueradeBit": 32}),
-        configz(minSyncPeriod="soon"),
     ],
     ids=lambda text: text[-50:],
 )
