@@ -11,7 +11,7 @@ another node.  The test is named after Jepsen's nemesis.
   checker.py   finds the violated guarantees in a history, with health.py and flows.py
   reboots.py   adds the guarantees of a planned reboot, and their exceptions
   hiccups.py   adds that a short silence leaves no lasting harm
-  dead_pods.py adds that new flows avoid the pods of a dead node
+  dead_pods.py adds when new and open flows must leave the pods of a silent node, and when they must not
   choices.py   adds that no VIP moves to a doubtful node while a better one works
   availability.py  adds the deadline of a failover, and the least amount of traffic
   limits.py    the exceptions that README.md lists

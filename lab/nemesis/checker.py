@@ -20,7 +20,7 @@ from itertools import pairwise
 from typing import Final
 
 from lab.nemesis.choices import find_doubtful_moves
-from lab.nemesis.dead_pods import find_flows_to_dead_pods
+from lab.nemesis.dead_pods import find_dead_pod_harm
 from lab.nemesis.events import Kind
 from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, Flow, gather_flows
 from lab.nemesis.harm import Harm, HarmKind
@@ -76,7 +76,7 @@ class _Checker:
                 yield from find_reboot_harm(reboot, flow, history)
         yield from self._judge_first_packets(flows)
         yield from find_strayed_flows(flows.values(), history, self._health)
-        yield from find_flows_to_dead_pods(flows.values(), history, self._health)
+        yield from find_dead_pod_harm(flows.values(), history, self._health)
         yield from find_hasty_reports(history, self._health)
         yield from self._judge_forced_moves()
         yield from find_doubtful_moves(history, self._health)

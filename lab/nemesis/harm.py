@@ -32,6 +32,9 @@ class HarmKind(StrEnum):
     UNSETTLED = "at rest, a VIP has not one owner that serves it"
     LATE_FAILOVER = "a VIP has not failed over in time, although another node could take it"
     DEAD_POD = "a new flow has got no reply while a node was dead, although all other nodes were healthy"
+    FAILED_AT_RETURN = "a new flow has got no reply when a dead node returned"
+    EARLY_MOVE = "a UDP flow has lost its pod, whose node was silent for less than --connection-wait"
+    NOT_RELEASED = "a flow has neither been reset nor moved, although its pod's node was silent for long"
     NO_TRAFFIC = "too few flows have got a reply, so the run proves nothing"
     DIED = "a program has ended by itself"
 

@@ -28,6 +28,7 @@ from lab.nemesis.availability import FAILOVER_DEADLINE
 from lab.nemesis.checker import is_settled
 from lab.nemesis.clients import UDP_TIMEOUT
 from lab.nemesis.cluster import POLL_INTERVAL, SPEAKER_START_TIMEOUT, NemesisCluster, Speakers
+from lab.nemesis.dead_pods import RELEASE_TIME, REPLY_TIME
 from lab.nemesis.events import Event, Kind
 from lab.nemesis.hiccups import HICCUP_TIME
 from lab.nemesis.history import (
@@ -53,6 +54,8 @@ SETTLE_TIMEOUT: Final = 60.0
 """Seconds after a round within which each VIP must be on a node that serves it."""
 WARM_UP: Final = 3.0
 """Seconds in which the clients open their flows, before the first event."""
+SHORT_SHARE: Final = 0.7
+"""Share of --connection-wait for a pause that must neither end nor move a flow."""
 
 
 async def hunt(
@@ -96,6 +99,7 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
                 assert program.popen.stdin is not None
                 inputs.enter_context(program.popen.stdin)
             await trio.sleep(WARM_UP)
+            await _pause_node_of_pods(cluster, actions)  # first, while flows are spread over all pods
             await _pause_owners(cluster, actions)
             for events in rounds:
                 load = LoadMeter()
@@ -123,6 +127,19 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
         history.forced_moves += (
             ForcedMove(at, each["vip"], each["node"]) for at, each in failures if each["to"]
         )
+
+
+async def _pause_node_of_pods(cluster: NemesisCluster, actions: Actions) -> None:
+    """Pause a node whose pods serve other nodes' flows: for less than --connection-wait, and for longer."""
+    network = cluster.network
+    if network.plugin:
+        return
+    for seconds in (network.wait * SHORT_SHARE, network.wait + RELEASE_TIME + 2 * REPLY_TIME):
+        states = {state.vip: state for state in cluster.history.vip_states}  # the last one of each VIP
+        owners = [owner for vip in cluster.history.any_pod for owner in states[vip].owners]
+        await actions.play([Event(0.0, Kind.PAUSE, min(network.nodes, key=owners.count), seconds)])
+        await trio.sleep(WARM_UP)
+        await _wait_until_settled(cluster, SETTLE_TIMEOUT)
 
 
 async def _pause_owners(cluster: NemesisCluster, actions: Actions) -> None:

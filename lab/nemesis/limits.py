@@ -223,14 +223,18 @@ def _misses_between_outages(flow: Flow, request: Frame, harm: Harm, history: His
     )
 
 
-def _follows_joint_outage(_: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
-    """Return whether the owner has reset a connection of a node that it had given up, as both had failed."""
-    owner = request.receiver
+def _follows_joint_outage(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    """Return whether a node has reset a connection of a node that it had given up, as both had failed."""
+    # The owner resets in response to a packet.  The node that has chosen the pod also resets idle clients.
+    judges = [(request.receiver, node, request.at) for node in harm.needed_nodes]
+    if flow.any_pod and not history.network.plugin and (pod := flow.find_pod(harm.at)):
+        judges += [(server, pod, harm.at) for server in flow.find_servers(harm.at)]
     return harm.kind is HarmKind.ENDED and any(
-        span.begin + history.network.wait < min(span.end, request.at)
-        and not health.have_reconnected((owner, node), span.begin, request.at)
-        for node in harm.needed_nodes - {owner}
-        for span in health.list_joint_silences(owner, node)
+        span.begin + history.network.wait < min(span.end, at)
+        and not health.have_reconnected((judge, node), span.begin, request.at)
+        for judge, node, at in judges
+        if judge != node
+        for span in health.list_joint_silences(judge, node)
     )
 
 
