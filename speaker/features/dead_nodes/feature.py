@@ -17,7 +17,7 @@ from crier.inspect.speaker_documents import AvoidedPods, SpeakerDocument
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.node import list_addresses
 from crier.kube.model.pool import PoolIndex
-from crier.ops import logs
+from crier.ops import heap, logs
 from crier.ops.metrics import Family, unlabeled_metric
 from crier.ops.pacing import Wakeup, sleep_as_long_as_worked
 from speaker.controlplane.feature import Context, Feature
@@ -97,10 +97,12 @@ class DeadNodeAvoidance(Feature):
             await self._kernel.remove_leftovers()
             while True:
                 await self._update_due.wait(self._find_next_update())
-                started_at = trio.current_time()
+                started_at, had_table = trio.current_time(), self._kernel.has_table
                 await self._review_nodes()
                 await self._update_plan()
                 await self._update_kernel()
+                if had_table and not self._kernel.has_table:
+                    heap.release_free_pages()  # the rules for 2,000 Services have taken 10 MB
                 await sleep_as_long_as_worked(started_at)
         finally:
             self._context.cluster.follow_all_services(is_needed=False)

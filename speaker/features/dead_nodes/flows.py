@@ -3,6 +3,7 @@
 A flow moves when its entry is deleted, because its next packet then takes the detour.  A TCP connection ends
 when its client sends a packet, to which the rules reply with a reset.  To make an idle client send one, it
 gets a *prompt*: a SYN-ACK on its connection, to which TCP replies with an ACK (RFC 9293 section 3.10.7.4).
+Its sequence and acknowledgement numbers are 0, by which the BPF program of connection persistence knows it.
 """
 
 from __future__ import annotations
@@ -53,11 +54,12 @@ def _has_nothing_to_lose(entry: Entry) -> bool:
     return entry.tcp_state == TCP_SYN_SENT or (is_dns and not entry.status & IPS_ASSURED)
 
 
-def apply_detours(detours: Mapping[Frontend, Detour]) -> None:
-    """Move and reset the flows to avoided pods.  Raises OSError."""
-    if detours:
-        with _Prompter() as prompter:
+def apply_detours(detours: Mapping[Frontend, Detour]) -> bool:
+    """Move and reset the flows to avoided pods.  Return whether a client was prompted.  Raises OSError."""
+    with _Prompter() as prompter:
+        if detours:
             delete(_sort_out(detours, prompter))
+        return prompter.has_prompted
 
 
 def _sort_out(detours: Mapping[Frontend, Detour], prompter: _Prompter) -> Iterator[Entry]:
@@ -120,6 +122,10 @@ class _Prompter(ExitStack):
     def __init__(self) -> None:
         super().__init__()
         self._sockets: dict[int, socket.socket] = {}
+
+    @property
+    def has_prompted(self) -> bool:
+        return bool(self._sockets)
 
     def prompt(self, entry: Entry) -> None:
         """Prompt a client, unless its connection has closed.  If that fails, it gets its reset later."""

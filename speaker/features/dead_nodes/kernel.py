@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 import trio
@@ -25,6 +26,8 @@ log = logs.get(__name__)
 
 REPLY_TIME: Final = 0.2
 """Seconds that a proxy on this node gets to reply to a prompt."""
+MAX_PROMPTS, PROMPT_INTERVAL = 3, 1.0
+"""How often other clients are prompted, because a packet can be lost, and the seconds in between."""
 
 
 class Kernel:
@@ -74,10 +77,14 @@ class Kernel:
 
     async def follow_flows(self) -> None:
         """Run beside the writes of the table, because reading a large conntrack table takes seconds."""
+        repeat_at, rounds = inf, 0
         while True:
-            await self._flows_due.wait()
+            await self._flows_due.wait(repeat_at)
+            repeat_at = inf
             try:
-                await trio.to_thread.run_sync(flows.apply_detours, self._plan.detours)
+                has_prompted = await trio.to_thread.run_sync(flows.apply_detours, self._plan.detours)
+                rounds = (rounds + 1) % MAX_PROMPTS if has_prompted else 0
+                repeat_at = trio.current_time() + PROMPT_INTERVAL if rounds else inf
                 await self._close_redirects()
             except OSError as problem:
                 log.warning("flows_not_moved", error=str(problem))

@@ -32,7 +32,9 @@ DEAD_POD = bytes([10, 1, 0, 2])
 @pytest.fixture
 def kernel(monkeypatch):
     """`heard` has the addresses that keep sending packets."""
-    fakes = SimpleNamespace(table=MagicMock(), apply=MagicMock(), probe=MagicMock(), heard=[])
+    fakes = SimpleNamespace(
+        table=MagicMock(), apply=MagicMock(return_value=False), probe=MagicMock(), heard=[]
+    )
     fakes.config, fakes.progress = (
         AsyncMock(return_value=ProxyConfig()),
         AsyncMock(return_value=ProxyProgress()),
@@ -186,6 +188,16 @@ async def test_flows_end_after_the_connection_wait_unless_the_pod_is_heard(clust
         (detours,) = kernel.apply.call_args.args
         assert {each.dead for each in detours.values()} == {frozenset(() if is_alive else [DEAD_POD])}
         assert bool(list_elements(kernel, "dead")) != is_alive
+
+
+@pytest.mark.parametrize(("prompts", "reads"), [([True, False], 2), ([True] * 9, kernel_module.MAX_PROMPTS)])
+async def test_a_client_that_has_not_replied_is_prompted_again(cluster, kernel, prompts, reads):
+    kernel.apply.side_effect = [False, *prompts]
+    async with after_each_input(cluster) as speaker:
+        await set_pods(cluster, PODS)
+        await report(speaker, down=True)
+        await trio.sleep(30)
+    assert kernel.apply.call_count == 1 + reads
 
 
 @pytest.mark.parametrize(("start_id", "duration"), [(1, RETURN_TIME), (2, REBOOT_TIME)])

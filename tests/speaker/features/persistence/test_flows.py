@@ -90,6 +90,13 @@ def test_without_the_servers_packets_a_connection_is_found_and_ends_120_s_after_
     assert count_open(lan["a"]) == 0
 
 
+def test_a_connection_stays_when_the_speaker_prompts_its_client_for_a_reset(lan):
+    opened = lan.connect(VIP)
+    lan["a"].transmit(ip_from(VIP) / TCP(sport=PORT, dport=opened.port, flags="SA", seq=0, ack=0))
+    lan["a"].set_peers(lan.nodes.values(), silent="c")
+    assert opened.send(silent="c")[:2] == ("a", []), "it does not wait for the dead node"
+
+
 def test_a_late_packet_of_the_server_revives_no_connection(lan):
     opened = lan.connect(VIP)
     opened.send("R")

@@ -279,6 +279,13 @@ static __always_inline void note_answer(struct frame *frame, struct flow *flow)
     set_flags(flow, flags);
 }
 
+/* Returns true for the SYN-ACK with which the speaker makes the idle client of a dead pod send a packet
+ * (`dead_nodes/flows.py`).  It begins no connection, and the flow must stay, because this node has the reset. */
+static __always_inline bool is_prompt(const struct packet *packet)
+{
+    return packet->tcp_flags == (SYN | ACK) && !packet->sequence && !packet->acknowledged;
+}
+
 /* Tracks a packet that this node sends from a VIP, if it is an ordinary one of a flow that the node serves.  Its key
  * has been reversed to the client's direction. */
 static __always_inline bool follow_server(struct frame *frame)

@@ -273,7 +273,7 @@ SEC("tc") int crier_egress(struct __sk_buff *skb)
         count_server_error(&frame);
         return GO_ON;
     }
-    if (of_source & HINT_SENDS && find_sending_node(packet))
+    if (is_prompt(packet) || (of_source & HINT_SENDS && find_sending_node(packet)))
         return GO_ON;
     if (!follow_server(&frame) && bpf_map_lookup_elem(&vips, &source) && is_from_this_node(&frame))
         learn_from_server(&frame);
