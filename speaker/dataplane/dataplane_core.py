@@ -131,8 +131,8 @@ class DataPlaneCore:
         )
         self.peer_protocol = PeerProtocol(self.ownership, self.peers)
         # `rng` may cost a system call for each number, and the self-checks shuffle all VIPs.
-        fast_rng = random.Random(rng.getrandbits(64))
-        self._start_id = fast_rng.getrandbits(32)
+        seed = rng.getrandbits(64)
+        fast_rng, self._start_id = random.Random(seed), seed >> 32
         self.self_checks = SelfChecks(
             self.ownership,
             self.peers,

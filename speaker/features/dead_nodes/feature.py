@@ -139,7 +139,7 @@ class DeadNodeAvoidance(Feature):
         self._kube_proxy.handle_down_nodes([node for node, phase in changed.items() if phase is Phase.DOWN])
         if has_new_node := bool(phases.keys() - before.keys()):
             self._probe_at = 0.0
-        if has_new_node or (self._plan.detours and self._kube_proxy.config is None):
+        if has_new_node or (self._plan.ports and self._kube_proxy.config is None):
             await self._kube_proxy.read_config()
             self._is_outdated |= self._kube_proxy.config is not None
 

@@ -21,8 +21,8 @@ CLOSED_PORT: Final = 9
 """The port of the discard protocol.  A pod's kernel refuses the SYN, so no application sees it."""
 SAMPLE_SIZE: Final = 4
 """Number of a node's addresses that get a probe in one round, besides its own and those of redirects."""
-MAX_PROBES: Final = 512
-"""Limit for the probes of one round."""
+MAX_REDIRECT_PROBES: Final = 512
+"""Limit for the latter in one round, for all nodes together."""
 
 Probe: TypeAlias = tuple[bytes, int]
 """An address and a TCP port."""
@@ -43,7 +43,7 @@ def choose_probes(
         by_node.setdefault(node, []).append(address)
     # After a reboot, a new pod can have the address of a redirect.  It replies long before it is ready.
     redirected = {frontend.address for frontend in plan.list_redirected()}
-    room, probes = MAX_PROBES // max(len(by_node), 1), {}
+    room, probes = MAX_REDIRECT_PROBES // max(len(by_node), 1), {}
     for node, addresses in by_node.items():
         known = [each for each in addresses if each in living.get(node, ())]
         urgent = [each for each in addresses if each in redirected]
