@@ -155,6 +155,7 @@ class ControlPlane:
             send_test_syns=self._syn_rounds.send,
             connect_half_open=partial(connect_half_open, api),
             find_persistent_peers=self._find_persistent_peers,
+            is_provisional=lambda flow: self.features.is_provisional(flow),  # noqa: PLW0108
             take_client_attempts=lambda: self.features.take_client_attempts(),  # noqa: PLW0108
             send=link.send,
             record_event=self._record_event,

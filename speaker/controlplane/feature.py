@@ -29,6 +29,7 @@ from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import PoolObject, ResolvePools
 from crier.kube.model.service import Service
 from crier.kube.model.states import ServiceL2Status
+from crier.net.conntrack import FlowTuple
 from crier.ops.metrics import Family
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status.events import Event
@@ -141,6 +142,8 @@ class Context(NamedTuple):
     """Tests ports through this node's own kernel, given the timeout and the number of SYNs for each."""
     find_persistent_peers: Callable[[], frozenset[str]]
     """Returns the nodes that would forward a moved VIP's open connections back to this node."""
+    is_provisional: Callable[[FlowTuple], bool]
+    """Asks the features with `Feature.is_provisional`."""
     take_client_attempts: Callable[[], Mapping[Port, Tally]]
     """Asks the features with `Feature.take_client_attempts`."""
     send: Callable[[ControlPlaneMessage], None]
@@ -206,6 +209,10 @@ class Feature:
     def find_persistent_peers(self) -> frozenset[str]:
         """Return the nodes that would forward the open connections of a VIP back to this node."""
         return frozenset()
+
+    def is_provisional(self, flow: FlowTuple) -> bool:  # noqa: ARG002
+        """Return whether a UDP flow to a VIP has first reached this node while a peer was silent."""
+        return False
 
     def take_client_attempts(self) -> Mapping[Port, Tally]:
         """Return the clients' attempts on this node that have succeeded or failed since the last call."""

@@ -20,6 +20,7 @@ from crier.inspect.move_tests import Tally, Verdict
 from crier.inspect.port_clients import Port
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.model.pool import Pool, ResolvePools
+from crier.net.conntrack import FlowTuple
 from crier.ops.containment import Failures
 from crier.ops.feature_runner import FeatureRunner
 from crier.ops.metrics import Family
@@ -172,6 +173,12 @@ class FeatureSet:
         for runner in self._runners.values():
             peers |= runner.call(lambda feature: feature.find_persistent_peers(), peers)
         return peers
+
+    def is_provisional(self, flow: FlowTuple) -> bool:
+        return any(
+            each.call(lambda feature: feature.is_provisional(flow), default=False)
+            for each in self._runners.values()
+        )
 
     def take_client_attempts(self) -> Mapping[Port, Tally]:
         attempts: Mapping[Port, Tally] = {}

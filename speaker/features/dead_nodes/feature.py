@@ -66,7 +66,7 @@ class DeadNodeAvoidance(Feature):
     async def start(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self._keep_table_current)
         nursery.start_soon(self._check_detour)
-        nursery.start_soon(self._kernel.follow_flows)
+        nursery.start_soon(self._kernel.follow_flows, self._context.is_provisional)
 
     def handle_members(self) -> None:
         if self._context.dataplane.knows_members:

@@ -9,18 +9,28 @@ Its sequence and acknowledgement numbers are 0, by which the BPF program of conn
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import ExitStack, suppress
 from enum import Enum, auto
-from typing import Final
+from typing import Final, NamedTuple
 
 from crier.net import conntrack
-from crier.net.conntrack import IPS_ASSURED, IPS_DST_NAT, TCP_SYN_SENT, TCP_TIME_WAIT, Entry, EntryKey
+from crier.net.conntrack import (
+    IPS_ASSURED,
+    IPS_DST_NAT,
+    IPS_SEEN_REPLY,
+    TCP_SYN_SENT,
+    TCP_TIME_WAIT,
+    Entry,
+    EntryKey,
+)
 from crier.net.packets import ACK, SYN, Segment
-from speaker.features.dead_nodes.plan import Detour, Frontend
+from speaker.features.dead_nodes.plan import Detour, Frontend, Kind
 
 DNS_PORT: Final = 53
+MAX_UNREPLIED: Final = 10_000
+"""Limit for `Remainder.unreplied`.  Further flows move when their pod is dead."""
 _VERSIONS: Final = {4: 4, 16: 6}
 """The IP version for each size of an address."""
 
@@ -30,6 +40,9 @@ class Action(Enum):
 
     KEEP = auto()
     MOVE = auto()
+    MOVE_IF_PROVISIONAL = auto()
+    """A UDP flow without a reply may be a one-way stream, whose pod returns after a hiccup.  But if it has
+    come to this node only during the silence, as with its VIP, it has never reached that pod from here."""
     RESET = auto()
 
 
@@ -40,9 +53,10 @@ def choose_action(entry: Entry, detour: Detour) -> Action:
         return Action.KEEP
     if _has_nothing_to_lose(entry):
         return Action.MOVE
-    if pod not in detour.dead:
-        return Action.KEEP
-    return Action.RESET if first.protocol == socket.IPPROTO_TCP else Action.MOVE
+    if pod in detour.dead:
+        return Action.RESET if first.protocol == socket.IPPROTO_TCP else Action.MOVE
+    is_unreplied = first.protocol == socket.IPPROTO_UDP and not entry.status & IPS_SEEN_REPLY
+    return Action.MOVE_IF_PROVISIONAL if is_unreplied and detour.kind is Kind.VIP else Action.KEEP
 
 
 def _has_nothing_to_lose(entry: Entry) -> bool:
@@ -54,15 +68,26 @@ def _has_nothing_to_lose(entry: Entry) -> bool:
     return entry.tcp_state == TCP_SYN_SENT or (is_dns and not entry.status & IPS_ASSURED)
 
 
-def apply_detours(detours: Mapping[Frontend, Detour]) -> bool:
-    """Move and reset the flows to avoided pods.  Return whether a client was prompted.  Raises OSError."""
+class Remainder(NamedTuple):
+    """What `apply_detours` leaves to its caller."""
+
+    has_prompted: bool = False
+    unreplied: Sequence[Entry] = ()
+    """The entries with `Action.MOVE_IF_PROVISIONAL`."""
+
+
+def apply_detours(detours: Mapping[Frontend, Detour]) -> Remainder:
+    """Move and reset the flows to avoided pods.  Raises OSError."""
+    unreplied: list[Entry] = []
     with _Prompter() as prompter:
         if detours:
-            delete(_sort_out(detours, prompter))
-        return prompter.has_prompted
+            delete(_sort_out(detours, prompter, unreplied))
+        return Remainder(prompter.has_prompted, unreplied)
 
 
-def _sort_out(detours: Mapping[Frontend, Detour], prompter: _Prompter) -> Iterator[Entry]:
+def _sort_out(
+    detours: Mapping[Frontend, Detour], prompter: _Prompter, unreplied: list[Entry]
+) -> Iterator[Entry]:
     """Prompt the clients that get a reset, and yield the entries to delete, while conntrack is read."""
     pods = {pod for each in detours.values() for pod in each.avoided | each.dead}
     # Until a pod is dead, only young entries matter.  So a hiccup does not read a million open flows.
@@ -75,6 +100,8 @@ def _sort_out(detours: Mapping[Frontend, Detour], prompter: _Prompter) -> Iterat
             yield entry
         elif action is Action.RESET:
             prompter.prompt(entry)
+        elif action is Action.MOVE_IF_PROVISIONAL and len(unreplied) < MAX_UNREPLIED:
+            unreplied.append(entry)
 
 
 def prompt_redirected(frontends: AbstractSet[Frontend]) -> list[Entry]:

@@ -14,6 +14,7 @@ from typing import Final
 
 import trio
 
+from crier.net.conntrack import FlowTuple
 from crier.net.nftables import lease
 from crier.net.nftables.ruleset import Table
 from crier.net.nftables.table import KernelTable
@@ -75,14 +76,18 @@ class Kernel:
             log.debug("table_not_removed", error=error.strerror, expires_in=rules.LEASE_TIME)
         self._kernel.close()
 
-    async def follow_flows(self) -> None:
+    async def follow_flows(self, is_provisional: Callable[[FlowTuple], bool]) -> None:
         """Run beside the writes of the table, because reading a large conntrack table takes seconds."""
         repeat_at, rounds = inf, 0
         while True:
             await self._flows_due.wait(repeat_at)
             repeat_at = inf
             try:
-                has_prompted = await trio.to_thread.run_sync(flows.apply_detours, self._plan.detours)
+                has_prompted, unreplied = await trio.to_thread.run_sync(
+                    flows.apply_detours, self._plan.detours
+                )
+                if provisional := [each for each in unreplied if is_provisional(each.original)]:
+                    await trio.to_thread.run_sync(flows.delete, provisional)
                 rounds = (rounds + 1) % MAX_PROMPTS if has_prompted else 0
                 repeat_at = trio.current_time() + PROMPT_INTERVAL if rounds else inf
                 await self._close_redirects()

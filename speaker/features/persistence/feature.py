@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from crier.election.cluster_state import ClusterView
 from crier.inspect.speaker_documents import SpeakerDocument
+from crier.net.conntrack import FlowTuple
 from crier.ops.metrics import Family
 from crier.ops.pacing import sleep_until_tick
 from speaker.controlplane.feature import Context, Feature, NodeWeights
@@ -91,6 +92,9 @@ class ConnectionPersistence(Feature):
     def find_weights(self, service: str) -> NodeWeights:
         """Return the nodes that get a Service's new connections, with weights; none without `--balance`."""
         return self.manager.balancer.find_weights(service) if self.manager.balancer else ()
+
+    def is_provisional(self, flow: FlowTuple) -> bool:
+        return self.manager.program is not None and self.manager.program.is_provisional(flow)
 
     def find_persistent_peers(self) -> frozenset[str]:
         """Return the nodes that would forward the open connections of a VIP back to this node."""

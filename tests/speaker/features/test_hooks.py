@@ -123,6 +123,7 @@ async def test_the_hooks_of_connection_persistence_are_called(cluster, monkeypat
         status = await read_status(speaker, "?connections=all")
         assert status["keeping"]["connections"] == {VIP: 7}
         assert "has not loaded its BPF program" in status["keeping"]["problem"]
+        assert not speaker.program.features.is_provisional(None)
         assert status["balancing"]["enabled"]
         assert not speaker.find_feature(ConnectionPersistence).find_persistent_peers(), "it has no program"
         assert status["vips"][0]["shares"] == {"iris1": 0.25, "iris2": 0.75}

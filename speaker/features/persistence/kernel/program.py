@@ -15,9 +15,10 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
+from crier.net.conntrack import FlowTuple
 from crier.net.ebpf.calls import Map, Program
 from speaker.features.persistence.kernel import hints, layout
-from speaker.features.persistence.kernel.keys import Entries, index_key
+from speaker.features.persistence.kernel.keys import Entries, index_key, to_16_bytes
 from speaker.features.persistence.kernel.layout import (
     Answer,
     Arrival,
@@ -235,6 +236,13 @@ class PersistenceProgram:
         # `unclaimed` caches the last packet of flows without an entry, such as the replies to egress SNAT.
         value = self.maps["unclaimed"].get(flow.pack())
         return None if value is None else Arrival.unpack(value)
+
+    def is_provisional(self, flow: FlowTuple) -> bool:
+        """Return whether this node has begun to serve a UDP flow while a peer was silent (provisional.h)."""
+        ports = flow.source_port.to_bytes(2), flow.destination_port.to_bytes(2)
+        key = FlowKey(to_16_bytes(flow.source), to_16_bytes(flow.destination), *ports, flow.protocol)
+        value = self.maps["streams"].get(key.pack())
+        return value is not None and bool(layout.Flow.unpack(value).flags & layout.FlowFlag.PROVISIONAL)
 
     def were_replies_hidden(self) -> bool:
         """Return whether a client has got a SYN-ACK in the last hour that the program has not seen."""

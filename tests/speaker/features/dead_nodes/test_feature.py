@@ -19,6 +19,7 @@ from speaker.features.dead_nodes import feature, flows, kube_proxy_view, probes
 from speaker.features.dead_nodes import kernel as kernel_module
 from speaker.features.dead_nodes.rules import LEASE_TIME
 from speaker.features.dead_nodes.timeline import LINGER_TIME, MAX_DISAGREEMENT, REBOOT_TIME, RETURN_TIME
+from speaker.features.persistence.feature import ConnectionPersistence
 from speaker.ipc.messages import Members, MemberStatus
 from tests.speaker.features import running_features
 from tests.speaker.features.running_features import VIP, after_each_input, read_status
@@ -33,7 +34,7 @@ DEAD_POD = bytes([10, 1, 0, 2])
 def kernel(monkeypatch):
     """`heard` has the addresses that keep sending packets."""
     fakes = SimpleNamespace(
-        table=MagicMock(), apply=MagicMock(return_value=False), probe=MagicMock(), heard=[]
+        table=MagicMock(), apply=MagicMock(return_value=flows.Remainder()), probe=MagicMock(), heard=[]
     )
     fakes.config, fakes.progress = (
         AsyncMock(return_value=ProxyConfig()),
@@ -192,12 +193,24 @@ async def test_flows_end_after_the_connection_wait_unless_the_pod_is_heard(clust
 
 @pytest.mark.parametrize(("prompts", "reads"), [([True, False], 2), ([True] * 9, kernel_module.MAX_PROMPTS)])
 async def test_a_client_that_has_not_replied_is_prompted_again(cluster, kernel, prompts, reads):
-    kernel.apply.side_effect = [False, *prompts]
+    kernel.apply.side_effect = map(flows.Remainder, [False, *prompts])
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
         await report(speaker, down=True)
         await trio.sleep(30)
     assert kernel.apply.call_count == 1 + reads
+
+
+async def test_a_udp_flow_that_has_come_with_its_vip_moves_at_once(cluster, kernel, monkeypatch):
+    old, young = (SimpleNamespace(original=name) for name in ("old", "young"))
+    kernel.apply.return_value = flows.Remainder(unreplied=[old, young])
+    monkeypatch.setattr(ConnectionPersistence, "is_provisional", lambda _, flow: flow == "young")
+    monkeypatch.setattr(flows, "delete", delete := MagicMock())
+    async with after_each_input(cluster) as speaker:
+        await set_pods(cluster, PODS)
+        await report(speaker, in_hiccup=True)
+        await until(lambda: delete.called)
+    delete.assert_called_once_with([young])
 
 
 @pytest.mark.parametrize(("start_id", "duration"), [(1, RETURN_TIME), (2, REBOOT_TIME)])

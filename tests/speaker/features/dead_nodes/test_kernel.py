@@ -151,7 +151,7 @@ class Network:
         config = ProxyConfig(**{"masquerade_mark": MARK, "cluster_cidrs": POD_RANGES, **(config or {})})
         self.on_node(self.kernel.write, planned, rules.Node(config, POD_RANGES))
         if moves_flows:
-            netns.inside(self.node, lambda: flows.apply_detours(planned.detours))
+            self.remainder = netns.inside(self.node, lambda: flows.apply_detours(planned.detours))
 
     def drop_on_pods(self, match):
         netns.nft(
@@ -259,6 +259,7 @@ def test_at_first_only_waiting_syns_and_single_dns_queries_move(network, phase):
     waiting = network.open_flow(TCP, waits=False)
     network.avoid(3, 4, phase=phase, moves_flows=True)
     assert network.receive(waiting)[0] == 5
+    assert [each.original.source_port for each in network.remainder.unreplied] == [one_way.getsockname()[1]]
     assert [network.send(each) for each in (replied, one_way, query)] == [3, 3, 5]
     connection.send(b"?")
     assert server.recv(9) == b"?"

@@ -19,10 +19,13 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
+from socket import IPPROTO_UDP
 
 import pytest
 from scapy.layers.inet import TCP, UDP
 
+from crier.net.conntrack import FlowTuple
+from crier.net.packets import ip_to_bytes
 from speaker.features.persistence.kernel import memory
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.layout import Peer, PeerKey, Signal
@@ -95,6 +98,19 @@ def test_a_connection_stays_when_the_speaker_prompts_its_client_for_a_reset(lan)
     lan["a"].transmit(ip_from(VIP) / TCP(sport=PORT, dport=opened.port, flags="SA", seq=0, ack=0))
     lan["a"].set_peers(lan.nodes.values(), silent="c")
     assert opened.send(silent="c")[:2] == ("a", []), "it does not wait for the dead node"
+
+
+@both_versions
+def test_the_speaker_can_tell_the_udp_flows_that_have_begun_while_a_peer_was_silent(lan, vip):
+    def begin(port, silent=""):
+        datagram = ip_to(vip) / UDP(sport=port, dport=PORT) / b"?"
+        assert lan.send(datagram, silent=silent).ends_at == "a"
+        return FlowTuple(ip_to_bytes(datagram.src), ip_to_bytes(vip), IPPROTO_UDP, port, PORT)
+
+    old = begin(next(PORTS))
+    lan["a"].set_peers(lan.nodes.values(), silent="c")
+    flows = old, begin(next(PORTS), silent="c"), old._replace(source_port=1)
+    assert [lan["a"].program.is_provisional(each) for each in flows] == [False, True, False]
 
 
 def test_a_late_packet_of_the_server_revives_no_connection(lan):
