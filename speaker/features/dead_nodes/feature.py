@@ -98,8 +98,9 @@ class DeadNodeAvoidance(Feature):
             while True:
                 await self._update_due.wait(self._find_next_update())
                 started_at, had_table = trio.current_time(), self._kernel.has_table
-                await self._review_nodes()
-                await self._update_plan()
+                has_new_node = await self._review_nodes()
+                lacks_config = bool(self._plan.ports) and self._kube_proxy.config is None
+                await (self._read_config_and_plan() if has_new_node or lacks_config else self._update_plan())
                 await self._update_kernel()
                 if had_table and not self._kernel.has_table:
                     heap.release_free_pages()  # the rules for 2,000 Services have taken 10 MB
@@ -124,7 +125,8 @@ class DeadNodeAvoidance(Feature):
         for source in self._plan.watched.keys() & heard:
             self._timeline.handle_packet(self._plan.watched[source], source)
 
-    async def _review_nodes(self) -> None:
+    async def _review_nodes(self) -> bool:
+        """Update the phases.  Return True if a further node is gone."""
         await self._listen()
         cluster, before = self._context.cluster, self._phases
         phases = self._timeline.review(
@@ -139,9 +141,17 @@ class DeadNodeAvoidance(Feature):
         self._kube_proxy.handle_down_nodes([node for node, phase in changed.items() if phase is Phase.DOWN])
         if has_new_node := bool(phases.keys() - before.keys()):
             self._probe_at = 0.0
-        if has_new_node or (self._plan.ports and self._kube_proxy.config is None):
-            await self._kube_proxy.read_config()
-            self._is_outdated |= self._kube_proxy.config is not None
+        return has_new_node
+
+    async def _read_config_and_plan(self) -> None:
+        """Do both at once, because a busy kube-proxy needs 0.1 s to respond."""
+        was_ipvs = self._kube_proxy.is_ipvs
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._kube_proxy.read_config)
+            await self._update_plan()
+        if self._kube_proxy.is_ipvs != was_ipvs:
+            self._is_outdated = True
+            await self._update_plan()
 
     async def _update_plan(self) -> None:
         cluster, now = self._context.cluster, trio.current_time()
@@ -154,7 +164,7 @@ class DeadNodeAvoidance(Feature):
             self._plan = self._plan if plan == self._plan else plan
 
     def _collect_inputs(self, now: float, forgetting_time: float) -> Inputs:
-        cluster, settings, config = self._context.cluster, self._context.settings, self._kube_proxy.config
+        cluster, settings = self._context.cluster, self._context.settings
         own_node = cluster.nodes.objects.get(settings.node_name)
         return Inputs(
             node=settings.node_name,
@@ -170,7 +180,7 @@ class DeadNodeAvoidance(Feature):
             forgetting_time=forgetting_time,
             lb_class=settings.lb_class,
             in_cluster=settings.avoid_dead_nodes_in_cluster,
-            is_ipvs=config is not None and config.mode == "ipvs",
+            is_ipvs=self._kube_proxy.is_ipvs,
         )
 
     def _list_addresses(self, name: str) -> list[bytes]:

@@ -38,6 +38,10 @@ class KubeProxyView:
     def is_ahead(self) -> bool:
         return self._is_news(self._learned_at)
 
+    @property
+    def is_ipvs(self) -> bool:
+        return self.config is not None and self.config.mode == "ipvs"
+
     async def read_config(self) -> None:
         self.config = await fetch_config(self._list_addresses(self._context.settings.node_name))
 

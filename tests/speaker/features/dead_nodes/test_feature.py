@@ -264,6 +264,23 @@ async def test_the_watches_start_again_if_an_api_server_is_down(
         assert restart.call_count == restarts
 
 
+@pytest.mark.parametrize("mode", ["iptables", "ipvs"])
+async def test_a_local_vip_has_no_detour_with_ipvs_not_even_at_first(cluster, kernel, mode):
+    async def respond_late(_):
+        await trio.sleep(0.5)
+        return ProxyConfig(mode)
+
+    kernel.config.side_effect = respond_late
+    await cluster.api.patch(
+        resources.SERVICES, "web", {"spec": {"externalTrafficPolicy": "Local"}}, namespace="default"
+    )
+    async with after_each_input(cluster, "--avoid-dead-nodes-in-cluster=false") as speaker:
+        await set_pods(cluster, PODS)
+        await report(speaker, in_hiccup=True)
+        await trio.sleep(2)
+    assert kernel.table.write.called == (mode != "ipvs")
+
+
 async def test_rules_that_see_no_traffic_are_not_claimed(cluster, kernel):
     kernel.is_bypassed.return_value = True
     async with after_each_input(cluster) as speaker:
