@@ -76,17 +76,21 @@ class Remainder(NamedTuple):
     """The entries with `Action.MOVE_IF_PROVISIONAL`."""
 
 
-def apply_detours(detours: Mapping[Frontend, Detour]) -> Remainder:
-    """Move and reset the flows to avoided pods.  Raises OSError."""
+def apply_detours(detours: Mapping[Frontend, Detour], *, is_last: bool = False) -> Remainder:
+    """Move and reset the flows to avoided pods.  Raises OSError.
+
+    `is_last`: the clients have had their prompts, so delete the entries of dead pods' connections.  They
+    would refuse a new connection that happens to get the same port.
+    """
     unreplied: list[Entry] = []
     with _Prompter() as prompter:
         if detours:
-            delete(_sort_out(detours, prompter, unreplied))
+            delete(_sort_out(detours, prompter, unreplied, is_last=is_last))
         return Remainder(prompter.has_prompted, unreplied)
 
 
 def _sort_out(
-    detours: Mapping[Frontend, Detour], prompter: _Prompter, unreplied: list[Entry]
+    detours: Mapping[Frontend, Detour], prompter: _Prompter, unreplied: list[Entry], *, is_last: bool
 ) -> Iterator[Entry]:
     """Prompt the clients that get a reset, and yield the entries to delete, while conntrack is read."""
     pods = {pod for each in detours.values() for pod in each.avoided | each.dead}
@@ -96,7 +100,7 @@ def _sort_out(
     for entry in _find_entries(selection, conntrack.peek_reply_source, pods):
         detour = detours.get(_find_frontend(entry))
         action = choose_action(entry, detour) if detour else Action.KEEP
-        if action is Action.MOVE:
+        if action is Action.MOVE or (action is Action.RESET and is_last):
             yield entry
         elif action is Action.RESET:
             prompter.prompt(entry)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -27,8 +28,9 @@ log = logs.get(__name__)
 
 REPLY_TIME: Final = 0.2
 """Seconds that a proxy on this node gets to reply to a prompt."""
-MAX_PROMPTS, PROMPT_INTERVAL = 3, 1.0
-"""How often other clients are prompted, because a packet can be lost, and the seconds in between."""
+MAX_PROMPTS, PROMPT_INTERVAL = 2, 0.6
+"""How often other clients are prompted, because a packet can be lost, and the seconds in between.
+Linux replies to at most one prompt in 0.5 s."""
 
 
 class Kernel:
@@ -43,6 +45,10 @@ class Kernel:
         self._table: tuple[object, Table] | None = None
         """The inputs and the result of the last `make_table`."""
         self._flows_due = Wakeup()
+        self._has_new_flows = False
+        """True if the plan affects flows that no round through conntrack has looked for yet."""
+        self._rounds = 0
+        """Number of rounds since the first prompt; 0 if no further round is needed."""
 
     async def remove_leftovers(self) -> None:
         """End the redirected connections of a speaker that has crashed, and remove its table."""
@@ -66,7 +72,8 @@ class Kernel:
             self._table = None
             await trio.to_thread.run_sync(self._kernel.remove)
         self._plan, self._closing = plan, (self._closing | before.list_redirected()) - redirected
-        if self._closing or (plan is not before and _affects_more_flows(before, plan)):
+        self._has_new_flows |= plan is not before and _affects_more_flows(before, plan)
+        if self._closing or self._has_new_flows:
             self._flows_due.set()
 
     async def close(self) -> None:
@@ -78,21 +85,28 @@ class Kernel:
 
     async def follow_flows(self, is_provisional: Callable[[FlowTuple], bool]) -> None:
         """Run beside the writes of the table, because reading a large conntrack table takes seconds."""
-        repeat_at, rounds = inf, 0
         while True:
-            await self._flows_due.wait(repeat_at)
-            repeat_at = inf
+            await self._flows_due.wait(trio.current_time() + PROMPT_INTERVAL if self._rounds else inf)
             try:
-                has_prompted, unreplied = await trio.to_thread.run_sync(
-                    flows.apply_detours, self._plan.detours
-                )
-                if provisional := [each for each in unreplied if is_provisional(each.original)]:
-                    await trio.to_thread.run_sync(flows.delete, provisional)
-                rounds = (rounds + 1) % MAX_PROMPTS if has_prompted else 0
-                repeat_at = trio.current_time() + PROMPT_INTERVAL if rounds else inf
+                await self._apply_detours(is_provisional)
                 await self._close_redirects()
             except OSError as problem:
+                self._rounds = 0
                 log.warning("flows_not_moved", error=str(problem))
+
+    async def _apply_detours(self, is_provisional: Callable[[FlowTuple], bool]) -> None:
+        """Make one round through conntrack.  The round after the last prompts deletes the entries."""
+        if self._has_new_flows:
+            self._has_new_flows, self._rounds = False, 0
+        is_last = self._rounds == MAX_PROMPTS
+        apply = partial(flows.apply_detours, self._plan.detours, is_last=is_last)
+        has_prompted, unreplied = await trio.to_thread.run_sync(apply)
+        if provisional := [each for each in unreplied if is_provisional(each.original)]:
+            await trio.to_thread.run_sync(flows.delete, provisional)
+        if is_last:
+            self._rounds = 0
+        elif has_prompted or self._rounds:
+            self._rounds += 1
 
     async def _remove(self) -> None:
         await self.write(Plan(), rules.Node())

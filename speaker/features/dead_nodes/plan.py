@@ -21,7 +21,7 @@ from crier.kube.model.endpoints import EndpointNodes
 from crier.kube.model.service import Service
 from crier.net.packets import ip_to_bytes
 from speaker.features.dead_nodes import redirects
-from speaker.features.dead_nodes.port_pods import Backend, Inputs, PortKey, PortPods, sort_pods
+from speaker.features.dead_nodes.port_pods import Backend, GonePod, Inputs, PortKey, PortPods, sort_pods
 
 
 class Kind(Enum):
@@ -92,13 +92,21 @@ def make_plan(inputs: Inputs) -> Plan:
     proxies = redirects.list_own_proxies(inputs, slices) if inputs.in_cluster and plan.ports else []
     if proxies:
         _add_redirects(plan, inputs, proxies)
-    gone = [(address, pod) for pods in plan.ports.values() for (address, _), pod in pods.gone.items()]
-    plan.first_dropped_at = min((pod.dropped_at for _, pod in gone), default=inf)
     if plan.detours or proxies:  # a redirect needs a silence first
-        plan.watched = {address: pod.node for address, pod in gone if pod.node in inputs.phases}
-        for node in set(plan.watched.values()):
-            plan.watched |= dict.fromkeys(inputs.addresses.get(node, ()), node)
+        plan.watched = _list_watched(inputs, plan.ports.values())
+    plan.first_dropped_at = min((pod.dropped_at for _, pod in _list_gone(plan.ports.values())), default=inf)
     return plan
+
+
+def _list_gone(ports: Iterable[PortPods]) -> Iterator[tuple[bytes, GonePod]]:
+    return ((address, pod) for pods in ports for (address, _), pod in pods.gone.items())
+
+
+def _list_watched(inputs: Inputs, ports: Iterable[PortPods]) -> dict[bytes, str]:
+    watched = {address: pod.node for address, pod in _list_gone(ports) if pod.node in inputs.phases}
+    for node in set(watched.values()):
+        watched |= dict.fromkeys(inputs.addresses.get(node, ()), node)
+    return watched
 
 
 def _add_detours(plan: Plan, inputs: Inputs, key: PortKey, pods: PortPods) -> None:
@@ -128,8 +136,7 @@ def _add_redirects(plan: Plan, inputs: Inputs, proxies: Sequence[bytes]) -> None
 def _list_dead(inputs: Inputs, ports: Iterable[PortPods]) -> frozenset[bytes]:
     return frozenset(
         address
-        for pods in ports
-        for (address, _), pod in pods.gone.items()
+        for address, pod in _list_gone(ports)
         if (phase := inputs.phases.get(pod.node)) and phase.steps.ends_flows
     )
 

@@ -191,14 +191,17 @@ async def test_flows_end_after_the_connection_wait_unless_the_pod_is_heard(clust
         assert bool(list_elements(kernel, "dead")) != is_alive
 
 
-@pytest.mark.parametrize(("prompts", "reads"), [([True, False], 2), ([True] * 9, kernel_module.MAX_PROMPTS)])
-async def test_a_client_that_has_not_replied_is_prompted_again(cluster, kernel, prompts, reads):
+@pytest.mark.parametrize(
+    ("prompts", "last_rounds"),
+    [([False], [False]), ([True, False, False], [False, False, True]), ([True] * 3, [False, False, True])],
+)
+async def test_clients_are_prompted_twice_and_then_their_entries_go(cluster, kernel, prompts, last_rounds):
     kernel.apply.side_effect = map(flows.Remainder, [False, *prompts])
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
         await report(speaker, down=True)
         await trio.sleep(30)
-    assert kernel.apply.call_count == 1 + reads
+    assert [each.kwargs["is_last"] for each in kernel.apply.call_args_list[1:]] == last_rounds
 
 
 async def test_a_udp_flow_that_has_come_with_its_vip_moves_at_once(cluster, kernel, monkeypatch):

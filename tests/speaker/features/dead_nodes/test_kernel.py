@@ -150,6 +150,7 @@ class Network:
             planned = plan(services, slices, {f"node-{number}": each for number in dead}, planned)
         config = ProxyConfig(**{"masquerade_mark": MARK, "cluster_cidrs": POD_RANGES, **(config or {})})
         self.on_node(self.kernel.write, planned, rules.Node(config, POD_RANGES))
+        self.detours = planned.detours
         if moves_flows:
             self.remainder = netns.inside(self.node, lambda: flows.apply_detours(planned.detours))
 
@@ -291,6 +292,19 @@ def test_the_flows_of_a_dead_pod_end_also_if_they_are_idle(network):
     for connection, server in zip((direct, healthy), servers, strict=True):
         connection.send(b"?")
         assert server.recv(9) == b"?"
+
+
+def test_the_port_of_a_connection_that_was_reset_can_be_used_again(network):
+    old = network.open_flow(TCP)
+    assert network.send(old) == 3
+    address = old.getsockname()
+    network.avoid(3, 4, phase=Phase.DEAD, moves_flows=True)
+    assert_reset(old)
+    old.close()
+    netns.inside(network.node, lambda: flows.apply_detours(network.detours, is_last=True))
+    new = network._open(network.client, TCP, *address[:2])
+    new.connect((network.vip, 80))
+    assert network.receive(new)[0] == 5
 
 
 def test_only_a_proxy_is_redirected_and_the_nodes_filters_see_the_other_pod(network):
