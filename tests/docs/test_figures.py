@@ -29,6 +29,6 @@ def read_row(words):
 def test_the_readme_has_the_benchmarks_of_both_routers_and_of_the_default_kube_proxy():
     readme = (CHECKOUT / "README.md").read_text(encoding="utf-8")
     frr, bird = read_row("[failover by gossip]")
-    (_, crier, _), (_, metallb, _) = read_row("| a worker |"), read_row("a worker, with MetalLB")
+    crier = max(read_row("| new TCP connections to a VIP |")[:2])
     assert f"| {bird / 1000:.2f} s (BIRD) to {frr / 1000:.2f} s (FRR)" in readme
-    assert f"| {crier:g} s | {metallb:g} s |" in readme
+    assert f"| up to {crier:g} s |" in readme
