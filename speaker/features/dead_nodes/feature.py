@@ -103,7 +103,7 @@ class DeadNodeAvoidance(Feature):
                 await (self._read_config_and_plan() if has_new_node or lacks_config else self._update_plan())
                 await self._update_kernel()
                 if had_table and not self._kernel.has_table:
-                    heap.release_free_pages()  # the rules for 2,000 Services have taken 10 MB
+                    heap.release_free_pages()  # those of the plan and the rules
                 await sleep_as_long_as_worked(started_at)
         finally:
             self._context.cluster.follow_all_services(is_needed=False)
