@@ -62,7 +62,7 @@ class FlowTuple(NamedTuple):
 
     def encode(self) -> bytes:
         """Return the netlink attributes of this tuple, for a protocol with ports."""
-        version = _find_version(self.source)
+        version = find_version(self.source)
         addresses = nest(
             _CTA_TUPLE_IP,
             netlink.encode_attribute(_CTA_IP_SRC[version], self.source),
@@ -179,7 +179,7 @@ def dump(version: int, selection: bytes = b"") -> Iterator[bytes]:
 
 def find(wanted: FlowTuple, zone: bytes = b"") -> Entry | None:
     """Return the entry that has this tuple in either direction.  Raises OSError."""
-    version = _find_version(wanted.source)
+    version = find_version(wanted.source)
     with _open() as kernel:
         kernel.send(netlink.encode(_IPCTNL_MSG_CT_GET, 0, _name_entry(version, wanted.encode(), zone)))
         body = _receive(kernel)
@@ -222,7 +222,8 @@ def _receive(kernel: socket.socket) -> bytes | None:
     return None
 
 
-def _find_version(address: bytes) -> int:
+def find_version(address: bytes) -> int:
+    """Return the IP version of a packed address."""
     return 4 if len(address) == _ADDRESS_SIZES[4] else 6
 
 

@@ -31,8 +31,6 @@ from speaker.features.dead_nodes.plan import Detour, Frontend, Kind
 DNS_PORT: Final = 53
 MAX_UNREPLIED: Final = 10_000
 """Limit for `Remainder.unreplied`.  Further flows move when their pod is dead."""
-_VERSIONS: Final = {4: 4, 16: 6}
-"""The IP version for each size of an address."""
 
 
 class Action(Enum):
@@ -128,7 +126,7 @@ def prompt_redirected(frontends: AbstractSet[Frontend]) -> list[Entry]:
 def delete(entries: Iterable[Entry]) -> None:
     """Delete these entries, as far as they still exist.  Raises OSError."""
     conntrack.delete(
-        EntryKey(_VERSIONS[len(each.original.source)], each.encoded_original, each.zone, each.id)
+        EntryKey(conntrack.find_version(each.original.source), each.encoded_original, each.zone, each.id)
         for each in entries
     )
 
@@ -137,7 +135,7 @@ def _find_entries(
     selection: bytes, peek: Callable[[bytes, int], bytes], addresses: AbstractSet[bytes]
 ) -> Iterator[Entry]:
     """Yield the entries in which `peek` finds one of these addresses."""
-    for version in {_VERSIONS[len(each)] for each in addresses}:
+    for version in set(map(conntrack.find_version, addresses)):
         for body in conntrack.dump(version, selection):
             if peek(body, version) in addresses and (entry := conntrack.decode(body, version)):
                 yield entry

@@ -71,6 +71,7 @@ class Kernel:
         elif had_table:
             self._table = None
             await trio.to_thread.run_sync(self._kernel.remove)
+        # `follow_flows` may have closed redirects meanwhile, so `closing` is outdated.
         self._plan, self._closing = plan, (self._closing | before.list_redirected()) - redirected
         self._has_new_flows |= plan is not before and _affects_more_flows(before, plan)
         if self._closing or self._has_new_flows:
