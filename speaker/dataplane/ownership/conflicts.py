@@ -8,7 +8,10 @@ speaker's budget of frames allows.
 
 The node probes an address that becomes a VIP while its speaker runs, unless it was one in the last minute
 (`UnknownVipRecords`).  After a restart or a failover, clients are waiting, so it does not.  The exception is
-an address that the controller has just chosen, and for which no speaker has responded yet.
+an address for which no speaker has responded yet, if the controller has just chosen it, or with the conflict
+policy `yield`.
+
+A reply with the MAC address of a peer counts as that speaker's only if the peer's record says so.
 
 Switches and hosts believe the last gratuitous ARP that they received.  So the owner defends its VIP with
 gratuitous ARP of its own, at most once every `DEFEND_INTERVAL`.  It never stops responding, because any host

@@ -89,6 +89,11 @@ class Context:
         # `untried`: the controller has just chosen the address.  Without a record, no speaker has used it.
         return vip.record is None and self.probe_interval > 0 and all(entry.untried for entry in vip.entries)
 
+    def needs_probes(self, vip: VipState) -> bool:
+        """Return whether no speaker has used the address, and another host that has it may keep it."""
+        yields = self.policy is ConflictPolicy.YIELD and self.election.has_gossip
+        return self.is_untried(vip) or (yields and vip.record is None and self.probe_interval > 0)
+
     def may_start_responding(self, vip: VipState) -> bool:
         """Return whether this speaker is allowed and able to respond for the VIP, if it is elected.
 

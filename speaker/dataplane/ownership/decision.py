@@ -127,8 +127,8 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     record: Record
     """The highest record.  Its version is 0 if there is none."""
     needs_probes: bool = False
-    """True if no speaker has used the address, and the controller would replace it if ARP probes find another
-    host with it.  Or if it is a peer's turn first, which may have found such a host.
+    """True if no speaker has used the address, and another host that ARP probes find with it may keep it.
+    Or if it is a peer's turn first, which may have found such a host.
     """
     owner_works: bool
     """True if the owner in the record can get the packets."""
@@ -354,7 +354,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         is_stopping=election.is_stopping,
         node_stays=election.node_stays and election.has_gossip,
         record=record,
-        needs_probes=context.is_untried(vip),
+        needs_probes=context.needs_probes(vip),
         owner_works=owner_works,
         owner_runs=peers.can_respond(record.node, network_id),
         awaits_owner=is_worth_waiting and _may_return_soon(context, vip, record.node),

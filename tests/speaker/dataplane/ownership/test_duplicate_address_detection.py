@@ -17,15 +17,16 @@ import pytest
 from speaker.dataplane.l2.budget import WINDOW
 from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.ownership.all_vips import Ownership
-from speaker.dataplane.ownership.conflicts import RETRY_INTERVAL
+from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL
 from speaker.dataplane.ownership.effects import (
     Effect,
     RepeatGratuitous,
     SendProbe,
+    SendRecord,
     StartResponding,
     StopResponding,
 )
-from speaker.dataplane.ownership.state import Probing
+from speaker.dataplane.ownership.state import Idle, Probing
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
@@ -152,11 +153,40 @@ def test_an_address_left_to_another_host_can_be_removed_or_move() -> None:
         assert ownership.next_deadline() == float("inf")
 
 
-def test_an_address_that_another_speaker_has_is_taken_over() -> None:
-    """A frame of speaker b is no conflict.  It ends the probes, and a, the first candidate, responds."""
-    ownership = probing()
-    assert actions(ownership.handle_frame(VIP, SPEAKER_B, 1.1)) == STARTS
-    assert until_idle(ownership) == []
+def test_a_peer_that_replies_and_says_that_it_owns_the_address_is_no_conflict() -> None:
+    ownership = probing(ConflictPolicy.YIELD)
+    ownership.tick(1.2)
+    ownership.tick(1.4)
+    effects = ownership.handle_frame(VIP, SPEAKER_B, 1.59)  # just before the end of the probes
+    assert effects == [SendRecord(VIP, "b")]
+    effects += ownership.tick(1.6) + ownership.tick(1.8) + receive_record_from(ownership, "b", 1.9)
+    assert events(effects) == []
+    assert phase_of(ownership) is Idle
+
+
+@pytest.mark.parametrize("policy", list(ConflictPolicy))
+def test_another_program_on_the_machine_of_a_peer_is_a_conflict(policy: ConflictPolicy) -> None:
+    """keepalived replies with the MAC address of b, whose speaker has no record for the VIP."""
+    ownership, effects = probing(policy), []
+    while phase_of(ownership) is Probing:
+        now = ownership.next_deadline()
+        effects += [each for _ in range(100) for each in ownership.handle_frame(VIP, SPEAKER_B, now - 0.01)]
+        effects += ownership.tick(now)
+    assert effects.count(SendRecord(VIP, "b")) == PROBES + 1
+    assert events(effects)[0] == ("conflict", SPEAKER_B.mac)
+    assert ownership.is_responding is (policy is not ConflictPolicy.YIELD)
+
+
+@pytest.mark.parametrize("change", ["the first candidate fails", "this node becomes the first candidate"])
+def test_a_speaker_that_yields_probes_every_address_that_no_speaker_has_used(change: str) -> None:
+    """The first candidate, b, may have left the address to another host."""
+    ownership = speaker_without_vips(policy=ConflictPolicy.YIELD)
+    apply_state(ownership, desired_state("b", "a", generation=2), 1.0)
+    if change == "the first candidate fails":
+        effects = set_reachable(ownership, set(), 1.1)
+    else:
+        effects = apply_state(ownership, desired_state("a", "b", generation=3), 1.1)
+    assert actions(effects) == [SendProbe(VIP, None)]
 
 
 def test_an_unidentified_sender_may_be_a_speaker_so_the_vip_is_taken_and_then_defended() -> None:

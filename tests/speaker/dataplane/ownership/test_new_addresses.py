@@ -69,9 +69,8 @@ def test_an_address_of_the_first_desired_state_is_new_when_it_returns_much_later
     assert ownership.apply_changes({VIP: (vip_entry("ab"),)}, 2 * UNKNOWN_VIP_TTL) == [SendProbe(VIP, None)]
 
 
-def test_a_known_speaker_is_no_address_conflict_even_without_gossip():
-    ownership = starting("a", untried=True)
-    effects = ownership.handle_frame(VIP, SPEAKER_B, 0.1)
+def test_a_reply_of_a_speaker_without_records_is_no_address_conflict():
+    node = Node("a", METALLB, probe_time=PROBE_TIME, policy=ConflictPolicy.YIELD)
+    assert actions(node.set_candidates("abcd")) == [SendProbe(VIP, None)]
+    effects = node.receive_arp(SPEAKER_B)
     assert (actions(effects), events(effects)) == ([STARTS], [("took_over", "")])
-    ownership.handle_frame(VIP, SPEAKER_B, 0.2)
-    assert events(ownership.tick(1.0)) == [("contradicted", SPEAKER_B.mac)]
