@@ -1,8 +1,8 @@
 """`crier support-bundle`: writes one archive with everything a support request needs, without secrets.
 
 The archive has the results of `crier status` and `crier doctor`, what Crier reads of the API objects
-(`bundle_objects.py`), and the logs and status documents of Crier's pods.  What cannot be read is listed as a
-gap, and does not stop the command.
+(`bundle_objects.py`), the status documents of Crier's pods, and the logs of its own containers.  What
+cannot be read is listed as a gap, and does not stop the command.
 
 A speaker's documents are `/status` (its own state), `/why` (which nodes may announce each Service) and
 `/host` (its node's settings); `skew` is the offset of its clock.
@@ -40,8 +40,10 @@ from crier_cli.doctor import examine
 
 MAX_LOG: Final = 4 * 1024 * 1024
 LOG_LINES: Final = 5000
+FRR_CONTAINER: Final = "frr"
+"""The container that `manifests/components/frr` adds to a speaker's pod."""
 _ASSIGNMENT: Final = re.compile(
-    r"(?i)((?:password|passwd|secret|token|authorization)[\"']?\s*[=:]\s*[\"']?)[^\s\"',}]{4,}"
+    r"(?i)((?:password|passwd|secret|token|api[_-]?key|authorization)[\"']?\s*[=:]\s*[\"']?)[^\s\"',}]{4,}"
 )
 """Matches a secret in a text, as in `password=VALUE`.  Group 1 is the part before the value."""
 _IN_ALL_NAMESPACES: Final = (resources.SERVICES, resources.ENDPOINT_SLICES, resources.NODES)
@@ -115,7 +117,9 @@ class Bundle:
             for resource in DECODERS:
                 nursery.start_soon(self._read_objects, resource)
             for pod in (*(s.pod for s in cluster.speakers), *(c.pod for c in cluster.controllers)):
-                for log in logs_of(pod):
+                if not (logs := logs_of(pod)):
+                    self.gaps[f"logs/{pod.name}"] = f"none of its containers is called {pod.component}"
+                for log in logs:
                     nursery.start_soon(self._add_log, log)
         for resource, objects in reduce_objects(self._objects).items():
             self.files[f"objects/{resource.plural}.json"] = _encode(objects)
@@ -159,10 +163,13 @@ class Log:
 
 
 def logs_of(pod: ProgramPod) -> list[Log]:
-    """Return the logs of a pod.  The API server requires the container's name if there are several."""
+    """Return the logs of Crier's containers in a pod.  A sidecar's log may have anybody's secrets."""
+    own = {pod.component, FRR_CONTAINER} if pod.component == "speaker" else {pod.component}
+    # The API server requires the container's name if there are several.
+    containers = [name for name in pod.containers if name in own] if len(pod.containers) > 1 else [""]
     logs = []
-    for container in pod.containers or ("",):
-        file = f"logs/{pod.name}" + (f".{container}" if len(pod.containers) > 1 else "")
+    for container in containers:
+        file = f"logs/{pod.name}" + (f".{container}" if container else "")
         selected = f"&container={container}" if container else ""
         query = f"tailLines={LOG_LINES}&limitBytes={MAX_LOG}{selected}"
         logs.append(Log(f"{file}.log", pod.name, query, required=True))

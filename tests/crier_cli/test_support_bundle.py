@@ -34,6 +34,8 @@ def test_a_secret_in_a_text_is_removed(text: str) -> None:
         ((), 0, ["x.log"]),
         (("speaker",), 0, ["x.log"]),
         (("speaker",), 1, ["x.log", "x.previous.log"]),
+        (("istio-proxy", "speaker", "vault-agent"), 1, ["x.speaker.log", "x.speaker.previous.log"]),
+        (("istio-proxy", "renamed"), 0, []),
         (("speaker", "frr"), 0, ["x.speaker.log", "x.frr.log"]),
         (
             ("speaker", "frr"),
@@ -42,14 +44,14 @@ def test_a_secret_in_a_text_is_removed(text: str) -> None:
         ),
     ],
 )
-def test_each_container_has_a_log_with_its_name(
+def test_only_the_containers_of_crier_have_a_log_with_their_name(
     containers: tuple[str, ...], restarts: int, files: list[str]
 ) -> None:
     logs = logs_of(replace(pod("iris1"), name="x", containers=containers, restarts=restarts))
     assert [log.file for log in logs] == [f"logs/{name}" for name in files]
     for log in logs:
         named = [part.partition("=")[2] for part in log.query.split("&") if part.startswith("container=")]
-        assert named == [name for name in containers if log.file.count(f".{name}.") or len(containers) == 1]
+        assert named == [name for name in containers if f".{name}." in log.file]
         assert log.query.endswith("&previous=true") is ("previous" in log.file)
         assert log.required is ("previous" not in log.file)
 
