@@ -240,6 +240,8 @@ class ControlPlane:
             await self._plan_once()
 
     async def _plan_once(self) -> None:
+        if self.bgp.needs_own_addresses:
+            await self.bgp.read_own_addresses()
         # Load features before the plan, which they can affect, and again for `view`, the cluster as the
         # plan has seen it.  Only the view shows whether a pool offers a node's own address.
         self.features.load_configured()
@@ -313,6 +315,9 @@ class ControlPlane:
             case DataPlaneHealth():
                 self._failures.adopt(message.failures)
             case NodeAddresses():
+                self.bgp.knows_own_addresses = False
+                if self.bgp.needs_own_addresses:
+                    self._plan_due.set()
                 self._publish_node_facts()
                 self.features.notify(lambda feature: feature.handle_interfaces())
             case VipChanges(generation=None):

@@ -1,4 +1,4 @@
-"""Translates between BGPPeers and their BFD sessions, for the native BGP backend.
+"""Translates between BGPPeers and their BFD sessions, for the native BGP backend.  Does no I/O.
 
 BGP runs in the speaker's control plane process, and BFD in its data plane process.  `PeerBfd` computes the
 sessions to request from the data plane, and maps the data plane's reports back to the BGPPeers.
@@ -14,7 +14,7 @@ from typing import TypeAlias
 from msgspec import Struct, field
 
 from bgp_lite.errors import Explanation
-from bgp_lite.host.addresses import addresses, on_link
+from bgp_lite.host.addresses import AddressSeen, on_link
 from crier.kube.model.addresses import Address
 from crier.kube.model.bgppeer import BgpPeer
 from speaker.ipc.messages import REMOTE_ADMIN_DOWN, BfdPeer, BfdStatus, BfdStatuses
@@ -43,6 +43,8 @@ class PeerBfd:
     def __init__(self, neighbor: Callable[[str], str]) -> None:
         """Start without sessions.  `neighbor` returns an unnumbered peer's `address%interface`, or ""."""
         self._neighbor = neighbor
+        self.own_addresses: Sequence[AddressSeen] = ()
+        """The node's addresses.  The caller keeps them current."""
         self._needs_multihop: dict[BgpPeer, bool] = {}
         """The results of `_is_off_link` that are final."""
         self._downs: dict[Key, int] = {}
@@ -104,17 +106,13 @@ class PeerBfd:
         """Return whether an iBGP peer is on none of this node's networks, and so needs multihop BFD.
 
         The node has no address on the network while the link is down.  So False is final at once, but True
-        only when the multihop session has come up.  Until the result is final, this reads the node's
-        addresses on the event loop, and can wait for the kernel's RTNL lock.
+        only when the multihop session has come up.
         """
         if peer.peer_asn not in (peer.asn, "internal"):
             return False
         if peer not in self._needs_multihop:
-            try:
-                if not on_link(address, addresses()):
-                    return True
-            except OSError:
-                return False
+            if not on_link(address, self.own_addresses):
+                return True
             self._needs_multihop[peer] = False
         return self._needs_multihop[peer]
 

@@ -24,6 +24,7 @@ from typing import Any, Final
 import trio
 from msgspec.structs import replace
 
+from bgp_lite.host import addresses as host_addresses
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration
 from crier.kube.client import Api
@@ -104,6 +105,8 @@ class BgpController:
         self._native: NativeBackend | None = None
         """The backend if the speaker itself runs the BGP sessions.  None if FRR runs BGP and BFD."""
         self._bfd = PeerBfd(lambda _: "")  # unused with FRR
+        self.knows_own_addresses = False
+        """False until `read_own_addresses` has read them.  The caller resets it when they change."""
         self.backend: BgpBackend
         if settings.bgp_type is BgpType.NATIVE:
             self.backend = self._native = NativeBackend(changed=self._on_sessions, rng=random.SystemRandom())
@@ -308,6 +311,21 @@ class BgpController:
         """Write the Event for each Service whose routes a session carries for the first time."""
         for service in self._announced.take_sent(self.backend.sessions()):
             self._record(events.assigned(service, self._me, "bgp"))
+
+    @property
+    def needs_own_addresses(self) -> bool:
+        """True if BFD may run, and the addresses that decide between single-hop and multihop are outdated."""
+        may_run_bfd = self._native is not None and bool(self._watches.bfd_profiles.objects)
+        return may_run_bfd and not self.knows_own_addresses
+
+    async def read_own_addresses(self) -> None:
+        """Read the node's addresses in a thread, because that can wait for the kernel's RTNL lock."""
+        self.knows_own_addresses = True  # a change during the reading causes another one
+        try:
+            self._bfd.own_addresses = await trio.to_thread.run_sync(host_addresses.addresses)
+        except OSError as problem:
+            log.warning("addresses_not_read", error=problem)
+            self.knows_own_addresses = False
 
     def handle_bfd(self, snapshot: BfdStatuses) -> None:
         if self._native is not None:

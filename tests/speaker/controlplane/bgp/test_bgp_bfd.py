@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
+from bgp_lite.host.addresses import AddressSeen
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer
-from speaker.controlplane.bgp import bfd
 from speaker.controlplane.bgp.bfd import BfdChange, PeerBfd
 from speaker.ipc.messages import REMOTE_ADMIN_DOWN, BfdPeer, BfdStatus, BfdStatuses
 
@@ -79,23 +79,25 @@ def test_an_unnumbered_peer_gets_bfd_when_its_address_is_known(interface, neighb
     assert (session.address, session.device, session.multihop) == ("fe80::7", "eth1", False)
 
 
-def test_an_internal_peer_on_another_network_gets_multihop_bfd(monkeypatch: pytest.MonkeyPatch) -> None:
-    networks = {"192.0.2.1": True, "198.51.100.1": False}
-    monkeypatch.setattr(bfd, "on_link", lambda address, _: networks[str(address)])
+def test_an_internal_peer_on_another_network_gets_multihop_bfd() -> None:
+    def own(*addresses):
+        return [AddressSeen(2, ip_address(each).packed, flags=0, prefix=24) for each in addresses]
+
     near, far = (
         peer("near", peer_asn=64500),
         peer("x", peer_asn="internal", address=ip_address("198.51.100.1")),
     )
     tracker = peer_bfd()
+    tracker.own_addresses = own("192.0.2.9")
     assert [session.multihop for session in tracker.wanted([near, far])] == [False, True]
-    networks["192.0.2.1"] = False  # a link that goes down does not change the result
+    tracker.own_addresses = own()  # a link that goes down does not change the result
     assert [session.multihop for session in tracker.wanted([near, far])] == [False, True]
     assert not tracker.wanted([peer()])[0].multihop, "an external peer says whether it is multihop"
     assert tracker.wanted([near])[0].multihop, "a peer that comes back is checked again"
-    networks["192.0.2.1"] = True
+    tracker.own_addresses = own("192.0.2.9")
     assert not tracker.wanted([near])[0].multihop, "its link was only down"
     tracker.changes([far], statuses(address="198.51.100.1", multihop=True))
-    networks["198.51.100.1"] = True
+    tracker.own_addresses = own("198.51.100.9")
     assert tracker.wanted([far])[0].multihop, "a session that has come up stays"
 
 
