@@ -3,8 +3,8 @@
 A speaker probes each new Service address (RFC 5227), and publishes a conflict in an annotation of its Lease:
 `192.0.2.60=02:00:00:00:00:3c@2025-01-01T12:00:00Z`, with commas between the entries.
 
-The host that replies may be a node of the cluster that runs no speaker.  A second annotation names such nodes
-by their MAC addresses: `02:00:00:00:00:14=gpu-1`.
+The host that replies may be a node of the cluster.  A second annotation names such nodes by their
+MAC addresses: `02:00:00:00:00:14=gpu-1`.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ MAX_TAKEN: Final = 100
 """Limit for the entries of one annotation.  The newest ones stay."""
 NODE_MACS_ANNOTATION: Final = "crier.dev/node-macs"
 MAX_NODE_MACS: Final = 32
+NODES: Final = "nodes"
+"""The `Taken.source` of each node's replies."""
 _NODE_NAME: Final = re.compile(r"[a-z0-9][a-z0-9.-]{0,252}")
 _MAC: Final = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 
@@ -36,6 +38,11 @@ class Taken(Struct, frozen=True):
     """Unix time of the reply."""
     node: str = ""
     """The node that has this MAC address, or ""."""
+
+    @property
+    def source(self) -> str:
+        """Tells hosts apart.  All nodes count as one, because kube-proxy can make each of them reply."""
+        return NODES if self.node else self.mac
 
     @property
     def host(self) -> str:

@@ -40,6 +40,11 @@ class NodeMacs:
         self._waiting: list[str] = []
         """The MAC addresses for the next `run_lookups`."""
 
+    def add(self, mac: str, node: str) -> None:
+        if len(self.nodes) < MAX_NODE_MACS:
+            self.nodes[mac] = node
+            self._looked_up_at.pop(mac, None)
+
     def queue_lookup(self, mac: str, now: float) -> bool:
         """Note a host that uses a VIP.  Return True if `run_lookups` must be called."""
         self._looked_up_at = {
@@ -72,6 +77,5 @@ class NodeMacs:
         with suppress(OSError):  # the host then counts as no node
             # `query_host` returns the addresses for which the host has replied.
             nodes = {names[address] for address in await query_host(interface, mac, names)}
-            if len(nodes) == 1 and len(self.nodes) < MAX_NODE_MACS:  # a proxy replies for several nodes
-                self.nodes[mac] = nodes.pop()
-                self._looked_up_at.pop(mac, None)
+            if len(nodes) == 1:  # a proxy replies for several nodes
+                self.add(mac, nodes.pop())

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from functools import partial
 
+import trio
+
 from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
 from crier.kube.model.taken_addresses import TAKEN_ANNOTATION, parse_taken
@@ -54,3 +56,24 @@ async def test_a_taken_address_stays_published_after_a_restart() -> None:
                 await speaker.dataplane.send(DataPlaneEvent(0.0, "conflict", "10.20.30.9", "", MAC))
                 await speaker.dataplane.send(DataPlaneEvent(0.0, "taken", address, "", MAC))
                 await until(partial(published, cluster), expected.__eq__)
+
+
+@on_virtual_clock
+async def test_skipped_addresses_are_free_again_when_a_service_keeps_one_of_the_same_host() -> None:
+    printer, later = "10.20.30.8", "10.20.30.9"
+    replies = {printer: "02:00:00:00:00:08", OTHER: MAC, VIP: MAC}
+    async with open_cluster() as cluster:
+        await cluster.make_service("web", VIP)
+        mark = partial(cluster.api.patch, resources.SERVICES, "web", namespace="default")
+        await mark({"metadata": {"annotations": {UNTRIED_ANNOTATION: VIP}}})
+        async with running(cluster) as speaker:
+            await speaker.wait_for_vips(VIP)
+            await speaker.dataplane.send(NodeAddresses(()))
+            for address, mac in replies.items():
+                await speaker.dataplane.send(DataPlaneEvent(0.0, "taken", address, "", mac))
+            await trio.sleep(10)
+            assert await published(cluster) == replies, "the Service may still flee"
+            await mark({"metadata": {"annotations": {UNTRIED_ANNOTATION: None}}})
+            await speaker.dataplane.send(DataPlaneEvent(0.0, "taken", later, "", MAC))
+            await trio.sleep(10)
+            assert set(await published(cluster)) == {printer, VIP, later}
