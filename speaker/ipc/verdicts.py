@@ -1,6 +1,6 @@
 """Defines a *verdict*: what one speaker has found out about a VIP on another node.
 
-A control plane makes it (`speaker/features/serving`), and its data plane passes it to all speakers by gossip.
+A control plane makes it (`features/serving` or `egress`), and its data plane gossips it to all speakers.
 Their elections obey it until it expires (`speaker/dataplane/ownership/verdicts.py`).
 """
 
@@ -29,7 +29,8 @@ class Outcome(IntEnum):
     SERVES = 3
     """The VIP works through the node, although the node's speaker has crashed."""
     MUST_LEAVE = 4
-    """The node gives the VIP up, because it has got an order that it cannot check with the API server."""
+    """The node has missed a change in the API: it cannot check an order, or has no speaker that learns the
+    source ports of egress SNAT."""
     ORDER = 5
     """The API says that the VIP should leave the node.  Only the node's own control plane reads this."""
 

@@ -14,12 +14,17 @@ from __future__ import annotations
 import os
 import time
 from contextlib import ExitStack
+from ipaddress import ip_address
 
 import pytest
 import trio
 
 from crier.kube.model.annotations import EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION
+from crier.kube.model.egress_ports import CATCH_ALL, Claim, format_claims
+from crier.kube.model.names import speaker_object_name
+from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION
 from lab.host import netns
+from lab.node.kubelet import SYSTEM
 from lab.outside.calls import Call, ask
 from lab.outside.network import NARROW_MTU, NARROW_SERVER, SERVER, start_server
 from lab.outside.server import SERVING
@@ -294,7 +299,7 @@ def test_new_connections_work_while_the_owners_new_speaker_is_held_back(lab, tmp
     owner = lab.settle()
     pods = lab.start_pods()
     lab.check(lab.open_calls(pods))
-    for attempt in eventually():  # a claim during the owner's shutdown is a limit: see egress/propagation.py
+    for attempt in eventually():
         with attempt:
             for node in NODES:
                 (service,) = lab.status(node)["egress"]["services"]
@@ -316,6 +321,41 @@ def test_new_connections_work_while_the_owners_new_speaker_is_held_back(lab, tmp
         lab.cluster.start_speaker(owner)
     lab.settle()
     lab.check(lab.open_calls(pods, 3))
+
+
+@pytest.mark.parametrize("has_pod", [True, False], ids=["the owner has a pod", "it is the first pod"])
+@pytest.mark.variants
+def test_a_nodes_first_pod_connects_while_the_owner_has_no_speaker(lab, has_pod):
+    owner = lab.settle()
+    others = [node for node in NODES if node != owner]
+    lab.switch_on()
+    answers = lab.check(lab.open_calls(lab.start_pods([owner] if has_pod else []), 3))
+    lab.stop_speaker(owner)
+    lab.cleanup.callback(lab.cluster.start_speaker, owner)
+
+    pods = lab.start_pods(others[:1])
+    lab.settle(lambda node: node != owner, nodes=others)
+    lab.check(lab.open_calls(pods, 3))
+    assert lab.check(list(answers)) == answers
+
+
+def test_a_new_speaker_inherits_ports_that_the_owner_has_missed(lab):
+    """The speaker before it has claimed them just as the owner's speaker stopped."""
+    owner = lab.settle()
+    node, third = (each for each in NODES if each != owner)
+    lab.switch_on()
+    lab.stop_speaker(owner)
+    lab.cleanup.callback(lab.cluster.start_speaker, owner)
+    lab.stop_speaker(node)
+    pod = lab.pods.start("late", node, "mail")
+    claims = format_claims({ip_address(vip): Claim(1, CATCH_ALL) for vip in lab.vips["mail"]})
+    lease = f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases/{speaker_object_name(node)}"
+    lab.cluster.kubelet.api.merge(lease, {"metadata": {"annotations": {EGRESS_PORTS_ANNOTATION: claims}}})
+
+    lab.cluster.start_speaker(node)
+    lab.wait_for(pod, "pods")
+    lab.settle(lambda each: each != owner, nodes=(node, third))
+    lab.check(lab.open_calls([pod], 3))
 
 
 def test_nothing_stays_without_the_annotation_or_the_flag(lab):

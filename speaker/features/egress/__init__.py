@@ -30,6 +30,7 @@ These do none:
     sources.py            finds the Services with egress; `pods.py` finds their pods
     ports.py              claims this node's blocks of source ports; `claims.py` has those of all nodes
     propagation.py        tracks when the other nodes know newly claimed blocks
+    stale_owners.py       takes a VIP from an owner that has missed them
     snat_plan.py          plans the SNAT; `rules.py` makes an nftables table of it
     gateway_marks.py      adds the marks with which flows use the gateway of their pool
     steering.py           plans the maps with which the BPF program forwards replies

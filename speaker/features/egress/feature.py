@@ -55,13 +55,14 @@ from speaker.features.egress.rules import SnatPlan
 from speaker.features.egress.scan_schedule import BURST_POLL_INTERVAL, ScanSchedule
 from speaker.features.egress.sources import Sources, find_sources
 from speaker.features.egress.stale_flows import StaleFlows, WrittenPlan
+from speaker.features.egress.stale_owners import StaleNodes, list_verdicts
 from speaker.features.persistence.feature import ConnectionPersistence
 from speaker.features.persistence.manager import LEASE_MARGIN
 from speaker.features.symmetric_routing.feature import SymmetricRouting
 from speaker.features.symmetric_routing.marks import Marks
 from speaker.features.symmetric_routing.plan import ReturnPath
 from speaker.installation import Installation
-from speaker.ipc.messages import NodeAddresses
+from speaker.ipc.messages import NodeAddresses, PublishVerdicts
 
 log = logs.get(__name__)
 
@@ -104,7 +105,7 @@ class Egress(Feature):
     ) -> None:
         settings, dataplane = context.settings, context.dataplane
         self._settings, self._dataplane, self._cluster = settings, dataplane, context.cluster
-        self._api = context.api
+        self._api, self._send = context.api, context.send
         self._claims = ClaimsWriter(context)
         self._bpf_manager = persistence.manager
         self._node = settings.node_name
@@ -125,6 +126,7 @@ class Egress(Feature):
         self._boundary_tracker = BoundaryTracker()
         self._unready_senders = UnreadySenders()
         self._restarting = RestartingSpeakers()
+        self._stale_nodes = StaleNodes()
         self._last_interfaces: NodeAddresses | None = None
         self._lan_addresses_annotation = ""
         """This node's LAN addresses for its Lease, so that other nodes do not SNAT packets to them."""
@@ -218,8 +220,24 @@ class Egress(Feature):
         if planner.knows_pods:
             self._monitor.reset_if_idle()  # without ports, it forgets its evidence about lost replies
             now = trio.current_time()
-            planner.update_ports(self._find_dead(), now, self._find_restarting(now))
+            restarting = self._find_restarting(now)
+            planner.update_ports(self._find_dead(), now, restarting)
             self._claims.publish(planner.describe_claims(), self._lan_addresses_annotation)
+            self._replace_stale_owners(restarting, now)
+
+    def _replace_stale_owners(self, restarting: AbstractSet[str], now: float) -> None:
+        """Move each VIP whose owner would lose the replies to this node's ports."""
+        planner, dataplane = self._planner, self._dataplane
+        if not dataplane.knows_members or (reachable := dataplane.availability.reachable) is None:
+            return
+        self._stale_nodes.update(
+            planner.list_held_blocks(), planner.claims.nodes - reachable | restarting, now
+        )
+        owners = self._stale_nodes.find_owners(dataplane)
+        for addresses in {each.source.addresses for each in planner.pods.of_services.values()}:
+            owner = next(filter(None, map(owners.get, addresses)), "")
+            if owner and (verdicts := tuple(list_verdicts(addresses, owner, self._l2_plan, dataplane))):
+                self._send(PublishVerdicts(verdicts))
 
     def _update_steering(self) -> None:
         """Update the BPF maps.  Write the table first: a new pod cannot send until it has its SNAT rule."""
@@ -354,7 +372,8 @@ class Egress(Feature):
         pods, boundary = self._planner.pods, self._boundary_tracker.boundary
         find_networks_without_return_path = partial(find_doubts, pods, boundary, self._return_paths)
         doubts = await trio.to_thread.run_sync(find_networks_without_return_path) if pods.of_services else {}
-        await self._monitor.review(boundary, self._kernel_error, doubts, self._exhausted_ports)
+        stale_owners = self._stale_nodes.find_owners(self._dataplane)
+        await self._monitor.review(boundary, self._kernel_error, doubts, self._exhausted_ports, stale_owners)
 
     def _list_facts(self) -> report.Facts:
         return self._monitor.list_facts(has_table=not self._kernel_error)

@@ -107,12 +107,14 @@ class EgressMonitor:
         kernel_error: str,
         doubts: Mapping[str, tuple[DoubtfulNetwork, ...]],
         exhausted: ExhaustedPorts,
+        stale_owners: Mapping[Address, str],
     ) -> None:
         """Update the problems, and record an Event for each new one.
 
         `kernel_error`: why the nftables table could not be written, or "".
         `doubts`: for each Service, the networks from which this node's routes suggest no way back to the VIP.
         `exhausted`: the VIPs for which SNAT finds no free source port.
+        `stale_owners`: the owners of VIPs that may not know this node's source ports.
         """
         self._exhausted = exhausted
         await self._update_verdicts(
@@ -120,6 +122,7 @@ class EgressMonitor:
         )
         pods = self._planner.pods
         state = self._read_state(kernel_error, doubts) if pods.of_services else NodeState(self._node)
+        state = state._replace(stale_owners=stale_owners)
         for key, problem in self._problems.update(pods, state, trio.current_time()):
             log.warning("egress_problem", service=key, kind=problem.kind, why=problem.text)
             service = pods.of_services[key].source.service

@@ -49,6 +49,8 @@ class NodeState(NamedTuple):
     """The nodes to which there is no path."""
     not_forwarding: AbstractSet[str] = frozenset()
     """The nodes whose speakers run, but forward no replies."""
+    stale_owners: Mapping[Address, str] = {}
+    """The owners of VIPs that have had no speaker since this node got source ports."""
     kernel_error: str = ""
     bypassing: AbstractSet[Address] = frozenset()
     """The IP addresses of the pods whose packets do not pass netfilter."""
@@ -111,7 +113,13 @@ def _find_unforwarded_replies(selected: SelectedPods, state: NodeState) -> Itera
 
     # With BGP, the router may send all replies to other nodes, so the pods need not notice anything yet.
     result = "The pods' packets leave with the Service's address, but replies that arrive there are lost"
-    if nodes := find_receivers(state.not_forwarding):
+    if nodes := sorted(set(filter(None, map(state.stale_owners.get, selected.source.addresses)))):
+        text = (
+            f"replies arrive at {short_list(nodes)}, which cannot learn this node's source ports while its "
+            f"speaker restarts, and no other node can take the address. {result}"
+        )
+        yield make_problem("not_passed_on", nodes, text)
+    elif nodes := find_receivers(state.not_forwarding):
         text = (
             f"replies can arrive at {short_list(nodes)}, whose speaker does not pass them on: it is still "
             f"starting, or it runs without --egress or its BPF program. {result}"

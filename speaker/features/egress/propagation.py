@@ -4,9 +4,8 @@ The node that receives a reply forwards it by the claims in the Leases, which on
 While a speaker restarts, its node forwards by the old claims, so a reply to a newer port would be lost.
 Speakers do not acknowledge claims, because that would cost each of them a write for each claim.
 
-Only the running speaker remembers which nodes have missed a claim.  So one case loses replies: a node claims
-blocks just as the speaker of the VIP's owner stops, and its own speaker restarts before that one is back.
-Then new flows of its pods can fail until the owner has a speaker again.
+So a node prefers its older blocks meanwhile.  It may have none, and its next speaker cannot tell which are
+older.  Therefore `stale_owners.py` also moves the VIP away from an owner that has missed a claim.
 
 All nodes SNAT to the same VIP.  Each lists its own *blocks* of source ports, its *claim*, in its Lease.
 `Blocks` is a bitmask with one bit for each block.

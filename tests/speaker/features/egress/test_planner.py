@@ -165,6 +165,7 @@ def test_faults_of_the_network_count_if_they_last_and_concern_the_owner():
     assert list_problems(planner, owners=owners, not_forwarding={"c"}) == []
     # Without an owner, as with BGP, replies may arrive at any other node.
     assert list_problems(planner, not_forwarding={"a", "c"}) == [("default/mail", "not_passed_on", "c")]
+    assert list_problems(planner, stale_owners={VIP: "b"}) == [("default/mail", "not_passed_on", "b")]
     assert list_problems(planner, kernel_error="no such file") == [("default/mail", "no_rules")]
 
 
