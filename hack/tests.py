@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Runs parts of the test suite: `hack/tests.py PART[,PART] [ARGUMENTS OF PYTEST]`.
 
-A part runs its tests in parallel, and then those with the marker `alone`.  A failed system test gets a second
-try.  tests/tools/suite.py is the other half of this program, inside pytest.
+A part runs its tests in parallel, and then those with the marker `alone`.  A test that fails is never
+repeated, because that would hide races.  Only those whose lab could not be set up run once more.
+tests/tools/suite.py is the other half of this program, inside pytest.
 
 Without root, the parts `test` and `extended` run in a user namespace.  The last line says what the machine
 did not permit.
@@ -31,7 +32,7 @@ CORES: Final = min(len(os.sched_getaffinity(0)), 4)
 PARTS: Final = {
     "test": ("-m", "not system and not extended", "--few-examples", f"-n{CORES}"),
     "extended": ("-m", "not system and (extended or hypothesis)", f"-n{CORES}"),
-    "system": ("-m", "system and not long", f"-n{CORES + 1}"),  # with more, the labs slow each other down
+    "system": ("-m", "system and not long", "--durations=20", f"-n{CORES + 1}"),  # more labs slow each other
     "long": ("-m", "long", "-n0"),
 }
 """The arguments of pytest for each part."""
@@ -39,8 +40,6 @@ GO_RUNTIME: Final = {"GOMAXPROCS": "1", "GOGC": "400"}
 """Saves a third of the CPU time of kube-apiserver, Helm and kubectl, which the system tests start often."""
 SESSION_NICENESS: Final = -6
 """Gives a session the CPU share of four."""
-MOST_REPEATS: Final = 5
-"""If more tests fail, chance is not the cause."""
 INTERRUPTED: Final = 130
 
 Notes = defaultdict[str, dict[str, str]]
@@ -72,7 +71,7 @@ def run_pytest(arguments: Sequence[str]) -> Notes:
 
 
 def run_part(part: str, given: Sequence[str]) -> Notes:
-    """Run one part.  A test that passes its second try moves from "failed" to "unsteady"."""
+    """Run one part, and once more the tests whose lab could not be set up."""
     arguments = ["-q", "-rfE", *PARTS[part], *given]
 
     def run_alone(*tests: str) -> Notes:
@@ -83,13 +82,12 @@ def run_part(part: str, given: Sequence[str]) -> Notes:
     if notes["alone"] and not stopped:
         for what, tests in run_alone(*notes["alone"]).items():
             notes[what].update(tests)
-    if part == "system" and len(notes["failed"]) <= MOST_REPEATS and not stopped:
-        for test in list(notes["failed"]):
-            print(f"\nsecond try: {test}", flush=True)
-            again = run_alone(test)
-            if test in again["passed"] and not again["failed"]:
-                notes["unsteady"][test] = notes["failed"].pop(test)
-                notes["passed"][test] = ""
+    if notes["no lab"] and not stopped:
+        print("\nsetting up again:", *notes["no lab"], sep="\n", flush=True)
+        again = run_alone(*notes["no lab"])
+        for test in again["passed"].keys() - again["failed"]:
+            del notes["failed"][test]
+            notes["passed"][test] = notes["with a second lab"][test] = ""
     return notes
 
 
@@ -120,13 +118,11 @@ def main(parts: Sequence[str], given: Sequence[str]) -> int:
         with raised_session_priority() if part == "system" else nullcontext():
             for what, tests in run_part(part, given).items():
                 notes[what].update(tests)
-    for test, failure in notes["unsteady"].items():
-        print(f"\n===== unsteady: {test} passed its second try.  The first failure: =====\n{failure}")
-    for what in ("unsteady", "failed"):
+    for what in ("with a second lab", "failed"):
         for test in notes[what]:
             print(f"{what}: {test}")
     counts = [f"{len(notes['passed'].keys() - notes['failed'])} passed"]
-    counts += [f"{len(notes[what])} {what}" for what in ("unsteady", "failed") if notes[what]]
+    counts += [f"{len(notes[what])} {what}" for what in ("with a second lab", "failed") if notes[what]]
     counts += [f"{count} left out ({why})" for why, count in Counter(notes["skipped"].values()).most_common()]
     more = (
         f"; `make test-all` adds further seeds, and {len(notes['system'])} tests with real programs: "

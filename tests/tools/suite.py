@@ -17,6 +17,7 @@ from typing import Any, Final
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
+from lab.errors import LabError
 from lab.host.privileges import Privileges, advise_root, find_privileges
 
 REAL_PROGRAMS: Final = frozenset(
@@ -158,7 +159,9 @@ class Notes:
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if self._worker is None:
             if report.failed:
-                self._write("failed", report.nodeid, report.longreprtext)
+                self._write("failed", report.nodeid)
+                if getattr(report, "has_no_lab", False):
+                    self._write("no lab", report.nodeid)
             elif report.skipped and isinstance(report.longrepr, tuple):
                 self._write("skipped", report.nodeid, report.longrepr[2].removeprefix("Skipped: "))
             elif report.when == "call":
@@ -170,8 +173,12 @@ class Notes:
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    return _without_skip(item.config, (yield))
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, Any]:
+    report = yield
+    report.has_no_lab = (
+        call.when == "setup" and call.excinfo is not None and call.excinfo.errisinstance(LabError)
+    )
+    return _without_skip(item.config, report)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,7 +1,7 @@
 """Tests the rules of the suite itself: the guard, skips, second tries, imports and hypothesis.
 
-hack/tests.py runs a part of the suite: `test`, `extended` or `system`.  It repeats a failed system test, and
-calls it unsteady if it then passes.  The guard fails other tests that start a real program such as helm;
+hack/tests.py runs a part of the suite: `test`, `extended` or `system`.  It repeats only the tests whose lab
+could not be set up.  The guard fails other than system tests that start a real program such as helm;
 `real_program` finds its name in a command.  `test` runs only the first tenth of a test's seeds (rounded up),
 a `size` up to 3, a tenth of its examples (at least 10), and the first of its `variants`; `extended` runs the
 other cases, and all examples.  `--no-skips` turns each skip into a failure.
@@ -26,11 +26,16 @@ ROOT = Path(__file__).parents[2]
 IMPORT = re.compile(r"^ *(?:from tests[\w.]* import (?:\([^)]*\)|.*)|import tests\b.*)", re.MULTILINE)
 """Matches an import from `tests`, also in the text of a program that a test starts."""
 FAILS_ONCE = """
-def test_it(request):
+from lab.errors import LabError
+def fail_once(request, when):
     tried = request.path.with_name("tried")
-    first = not tried.exists()
-    tried.touch()
-    assert not first, "bad luck"
+    if when == {when!r} and not tried.exists():
+        tried.touch()
+        raise {error}("bad luck")
+@pytest.fixture
+def lab(request): fail_once(request, "setup")
+@pytest.mark.system
+def test_it(lab, request): fail_once(request, "call")
 """
 
 
@@ -53,22 +58,18 @@ def run(directory: Path, part: str, source: str, *arguments: str) -> tuple[int, 
 
 
 @pytest.mark.extended
-def test_a_system_test_that_passes_its_second_try_is_unsteady(tmp_path: Path) -> None:
-    status, output = run(tmp_path, "system", f"@pytest.mark.system{FAILS_ONCE}")
-    assert status == 0, output
-    assert "bad luck" in output.partition("unsteady: test_one.py::test_it")[2]
-    assert output.endswith("1 passed, 1 unsteady\n")
+@pytest.mark.parametrize("workers", ["-n0", "-n1"])
+def test_a_lab_that_could_not_be_set_up_gets_a_second_try(tmp_path: Path, workers: str) -> None:
+    status, output = run(tmp_path, "system", FAILS_ONCE.format(when="setup", error="LabError"), workers)
+    assert (status, "bad luck" in output) == (0, True), output
+    assert output.endswith("1 passed, 1 with a second lab\n")
 
 
-@pytest.mark.extended
-def test_a_system_test_that_fails_twice_fails(tmp_path: Path) -> None:
-    status, output = run(tmp_path, "system", "@pytest.mark.system\ndef test_it(): assert False")
-    assert (status, output.count("second try"), "unsteady" in output) == (1, 1, False), output
-
-
-def test_other_tests_get_no_second_try(tmp_path: Path) -> None:
-    status, output = run(tmp_path, "test", FAILS_ONCE)
-    assert (status, "second try" in output) == (1, False), output
+@pytest.mark.variants
+@pytest.mark.parametrize(("when", "error"), [("call", "LabError"), ("setup", "AssertionError")])
+def test_any_other_failure_is_final(tmp_path: Path, when: str, error: str) -> None:
+    status, output = run(tmp_path, "system", FAILS_ONCE.format(when=when, error=error))
+    assert (status, output.splitlines()[-1]) == (1, "0 passed, 1 failed"), output
 
 
 @pytest.mark.extended
