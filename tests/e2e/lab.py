@@ -15,6 +15,7 @@ from typing import Any
 
 from lab.cluster import Cluster
 from lab.host import run_directory
+from lab.host.process import Processes
 from lab.host.run_directory import Run, start_time
 from tests.tools.waiting import PATIENCE, eventually
 
@@ -95,9 +96,13 @@ def sweep() -> None:
 
 
 def remove_cluster(cluster: Cluster) -> None:
-    """Remove the namespaces of a cluster, and wait until its processes have ended."""
-    cluster.run.remove()
-    for process in cluster.processes.all.values():
+    remove_run(cluster.run, cluster.processes)
+
+
+def remove_run(run: Run, processes: Processes) -> None:
+    """Remove the namespaces of a run, and wait for its processes.  One that is left fails a later test."""
+    run.remove()
+    for process in processes.all.values():
         process.popen.wait(timeout=PATIENCE)
         for pipe in (process.popen.stdin, process.popen.stdout):
             if pipe is not None:

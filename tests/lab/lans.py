@@ -13,6 +13,7 @@ from lab.host import netns, run_directory
 from lab.host.process import Processes
 from lab.host.run_directory import Run
 from lab.lan import Host, Lan
+from tests.e2e.lab import remove_run
 from tests.tools.waiting import PATIENCE, wait_until
 
 ECHO_PATIENCE = "30"
@@ -20,13 +21,14 @@ ECHO_PATIENCE = "30"
 
 @contextmanager
 def open_lan(base: Path, nodes: int = 2, *, fabric: bool = False) -> Iterator[tuple[Lan, Run, Processes]]:
-    with run_directory.create(base) as run:
+    run = run_directory.create(base)
+    processes = Processes(run)
+    try:
         lan = Lan(run, nodes, fabric=fabric)
-        processes = Processes(run)
         lan.up()
         yield lan, run, processes
-    for process in processes.all.values():
-        process.popen.wait(timeout=PATIENCE)
+    finally:
+        remove_run(run, processes)
 
 
 def inside(host: Host, *argv: str) -> subprocess.CompletedProcess[str]:

@@ -301,6 +301,9 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         with trio.fail_after(PATIENCE):
             await prober.connected()
         steady_at = time.monotonic()
+        async for attempt in eventually():  # on a busy machine, the cut could come before the next probe
+            with attempt:
+                assert (await prober.result(steady_at, 1e12))[0][str(VIP4)].probes.responders == ("node-1",)
         lan.cut("node-1", silent=True)  # its link stays up
         for vip in (VIP4, VIP6):
             _own(two, vip)
