@@ -99,8 +99,8 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
                 assert program.popen.stdin is not None
                 inputs.enter_context(program.popen.stdin)
             await trio.sleep(WARM_UP)
-            await _pause_owners(cluster, actions)  # first, because its hiccup needs an undisturbed cluster
-            await _pause_node_of_pods(cluster, actions)
+            await _pause_node_of_pods(cluster, actions)  # first, so that a hiccup meets its outdated flows
+            await _pause_owners(cluster, actions)
             for events in rounds:
                 load = LoadMeter()
                 await actions.play(events)

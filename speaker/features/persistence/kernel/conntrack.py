@@ -25,8 +25,9 @@ MAX_READ: Final = 1 << 22
 """Largest number of entries that are read for each IP version."""
 _CLOSED_TIMEOUT: Final = 120
 """A TCP entry that expires within this many seconds is not established: it has ended, or has just begun."""
-_ESTABLISHED_TIMEOUT_FILE: Final = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established")
-_DAY: Final = 86400
+_IDLE_TIME: Final = 2
+"""A UDP flow counts as idle after more than this many seconds without a packet."""
+_SYSCTLS: Final = Path("/proc/sys/net/netfilter")
 
 
 class Tracked(NamedTuple):
@@ -34,24 +35,32 @@ class Tracked(NamedTuple):
 
     key: FlowKey
     seconds_left: int
+    is_idle_udp: bool
 
 
 def read_established_timeout() -> int:
     """Return the seconds for which an idle TCP connection is tracked.  kube-proxy sets a day."""
+    return _read_timeout("tcp_timeout_established", default=86400)
+
+
+def _read_timeout(name: str, *, default: int) -> int:
     with suppress(OSError, ValueError):
-        return max(1, int(_ESTABLISHED_TIMEOUT_FILE.read_bytes()))
-    return _DAY
+        return max(1, int((_SYSCTLS / f"nf_conntrack_{name}").read_bytes()))
+    return default
 
 
 def find_flows(vips: Collection[bytes]) -> Iterator[Tracked]:
     """Yield the open flows to these addresses; none without connection tracking."""
+    short, long = _read_timeout("udp_timeout", default=30), _read_timeout("udp_timeout_stream", default=120)
     for version in (4, 6):
         with suppress(OSError, BadNetlink, struct.error):
             for body in islice(conntrack.dump(version), MAX_READ):
                 if to_16_bytes(conntrack.peek_original_destination(body, version)) not in vips:
                     continue
                 if (entry := conntrack.decode(body, version)) and _is_open(entry):
-                    yield Tracked(_make_key(entry.original), entry.timeout)
+                    idle_time = (long if entry.status & conntrack.IPS_ASSURED else short) - entry.timeout
+                    is_idle_udp = entry.original.protocol == socket.IPPROTO_UDP and idle_time > _IDLE_TIME
+                    yield Tracked(_make_key(entry.original), entry.timeout, is_idle_udp)
 
 
 def is_tracked(sent: FlowKey) -> bool:

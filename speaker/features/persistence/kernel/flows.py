@@ -42,7 +42,7 @@ _SECOND_TABLES: Final = {"connections": (0, pins.MORE_CONNECTIONS), "streams": (
 _WORDS: Final = FLOW.size // 4
 _EXPIRES: Final = Flow(expires=1).pack().index(1) // 4
 """The place of `expires` among the 32-bit words of a flow."""
-_ADOPTED: Final = int(FlowFlag.ADOPTED)
+_ADOPTED, _PROVISIONAL = int(FlowFlag.ADOPTED), int(FlowFlag.PROVISIONAL)
 _SERVER_FIN, _CLIENT_FIN = int(FlowFlag.SERVER_FIN), int(FlowFlag.CLIENT_FIN)
 _REPLIED: Final = int(FlowFlag.ANSWERED)
 _CLOSED_FLAGS: Final = frozenset(
@@ -180,10 +180,12 @@ class FlowTables:
         Return False if it has stopped because it has added `max_flows` flows.
         """
         now, added, seen = _read_clock(), 0, Counter[GrowingTable]()
-        for key, seconds_left in conntrack.find_flows(self._maps["vips"].read().keys()):
+        for key, seconds_left, is_idle_udp in conntrack.find_flows(self._maps["vips"].read().keys()):
             if added == max_flows:
                 return False
-            flow = Flow(expires=now + seconds_left, flags=_ADOPTED).pack()
+            # conntrack also has the UDP flows that this node has served during a hiccup, and given back.
+            flags = _ADOPTED | _PROVISIONAL if is_idle_udp else _ADOPTED
+            flow = Flow(expires=now + seconds_left, flags=flags).pack()
             table = self.streams if key.protocol == PROTOCOLS["UDP"] else self.connections
             seen[table] += 1
             with suppress(OSError):  # the table is full; `crier_keep_set_full_total` will show that
@@ -220,7 +222,7 @@ class FlowTables:
 
     def _list_still_tracked(self) -> Iterator[FlowKey]:
         """Yield the adopted connections that are still open, which only conntrack knows."""
-        for key, _ in conntrack.find_flows(self._maps["vips"].read().keys()):
+        for key, *_ in conntrack.find_flows(self._maps["vips"].read().keys()):
             flow = self.connections.find(key.pack())
             if flow is not None and flow.flags & _ADOPTED:
                 yield key

@@ -24,17 +24,21 @@ import re
 import socket
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from socket import AF_INET, IPPROTO_UDP, inet_ntoa
 
 import pytest
 import trio
 import trio.testing
 from pyroute2 import Conntrack
+from pyroute2.netlink.nfnetlink.nfctsocket import NFCTAttrTuple
 
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.service import ServicePort
+from crier.net.conntrack import FlowTuple
 from crier.net.ebpf import libbpf
 from crier.net.ebpf.calls import Map
 from crier.net.ebpf.hooks import ClassicTc, Direction, Tcx, has_tcx
+from crier.net.packets import ip_to_bytes
 from lab.host import netns
 from speaker import settings
 from speaker.controlplane.l2.plan import plan
@@ -588,3 +592,21 @@ async def test_the_table_of_connections_grows_before_it_is_full(node, cluster):
     async with node.speaker() as speaker:
         await speaker.take_over()
         assert await speaker.manager.count_connections() == dict.fromkeys(VIPS, 10)
+
+
+@on_node_a
+async def test_only_an_idle_udp_flow_from_conntrack_may_belong_to_another_node(node, cluster):
+    netns.nft(node.station.namespace, TRACKING)
+    async with node.speaker() as first:
+        await first.take_over()
+    flows = [
+        FlowTuple(bytes([198, 51, 100, 7]), ip_to_bytes(VIPS[0]), IPPROTO_UDP, port, 53) for port in (1, 2)
+    ]
+    with Conntrack() as kernel:
+        for flow, seconds_left in zip(flows, (3000, 20), strict=True):  # a new entry has 30 s
+            ends = map(inet_ntoa, flow[:2])
+            original = NFCTAttrTuple(AF_INET, *ends, proto=IPPROTO_UDP, sport=flow.source_port, dport=53)
+            kernel.entry("add", timeout=seconds_left, tuple_orig=original, tuple_reply=original.reverse())
+    async with node.speaker() as second:
+        await second.take_over()
+        assert [second.manager.program.is_provisional(each) for each in flows] == [False, True]

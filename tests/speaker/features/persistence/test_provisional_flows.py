@@ -73,3 +73,28 @@ def test_a_flow_does_not_return_to_a_node_that_has_counted_as_dead(cluster, vip)
     assert send() == "a"
     tell_nodes(cluster)
     assert send() == "a"
+
+
+def let_time_pass(node, seconds):
+    node.change_flows("streams", lambda flow: flow._replace(expires=flow.expires - seconds))
+
+
+def test_a_node_that_has_counted_as_dead_does_not_win_a_flow_back_in_a_hiccup(cluster, vip):
+    send = open_flow_and_lose_its_node(cluster, vip)
+    tell_nodes(cluster, dead="c")
+    assert [send(), send()] == ["a", "a"]
+    let_time_pass(cluster["c"], 10)
+    tell_nodes(cluster, silent="a")
+    cluster.move("b")
+    assert send() == "c"
+    tell_nodes(cluster)
+    assert [send(), send(), send()] == ["a", "a", "a"]
+
+
+def test_an_idle_flow_stays_on_its_node_if_another_node_has_a_hiccup(cluster, vip):
+    send = open_flow_and_lose_its_node(cluster, vip)
+    let_time_pass(cluster["c"], 10)
+    tell_nodes(cluster, silent="b")
+    assert send() == "c"
+    tell_nodes(cluster)
+    assert [send(), send(), send()] == ["c", "c", "c"]

@@ -223,6 +223,8 @@ SEC("tc") int crier_ingress(struct __sk_buff *skb)
         if (!sender)
             return DROP;
     }
+    if (sender && ttl == SIGNAL_CONFIRM)
+        doubt_idle_flow(&frame, flow);
     int verdict = handle_answer(&frame, sender);
     if (verdict == UNHANDLED && decides && is_provisional(flow))
         verdict = handle_provisional(&frame, flow, sender);

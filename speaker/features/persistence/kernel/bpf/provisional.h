@@ -4,10 +4,25 @@
  * As soon as no peer is silent, this node searches again with the flow's next datagram (search.h).  If a peer confirms,
  * the flow has its former pod and source address again.  If all say no, the flow was new or its node is dead, and it
  * stays here for good.
+ *
+ * Two nodes can have an entry for one flow, if the flow has left one of them unnoticed.  That entry is idle, so an idle
+ * entry that may be outdated becomes provisional, too: in `doubt_idle_flow`, and when it comes from conntrack
+ * (../flows.py).
  */
 #pragma once
 
 #include "search.h"
+
+/* Handles a question for a flow that this node has not seen for so long that the node may have counted as dead.  The flow
+ * has then gone to another node.  If that node is silent now, the search has skipped it, and must not end here for good. */
+static __noinline void doubt_idle_flow(const struct frame *frame, struct flow *flow)
+{
+    if (!flow || flow->node || frame->packet.kind != KIND_DATAGRAM)
+        return;
+    __s32 idle_time = find_expiry(frame, flow) - flow->expires;
+    if (idle_time >= (__s32)frame->settings->connection_wait && has_silent_peer(frame->link->interface))
+        set_flags(flow, FLOW_PROVISIONAL);
+}
 
 /* Returns the next question for a datagram of a provisional flow.  Without a node, this node serves the datagram.
  * `sender`: the node that has sent the frame, or 0. */
