@@ -30,6 +30,8 @@ class VipHealth:
     """The observation which shows that the VIP works, with its age."""
     serves_clients: bool = False
     """True if the health is `ok`, and real clients have been served in the last minute."""
+    client_counts: str = ""
+    """How many attempts have got a reply, if the health is `ok` although some have not."""
     is_barred_from_announcing: bool = False
     """True if the cause is that the speakers may not announce the VIP, for example without a ready pod."""
     has_stale_cache: bool = False

@@ -145,7 +145,7 @@ def make_vip_line(observed: Observations, layer2: Sequence[str], vip_health: Vip
         candidates=candidates,
         bgp_nodes=tuple(observed.announced_by),
         health=vip_health.health,
-        note=vip_health.note or observed.route_problem,
+        note=vip_health.note or observed.route_problem or vip_health.client_counts,
         shares=observed.reports[owner].shares if owner in observed.reports else {},
         seen=vip_health.evidence,
         cause=Cause.from_finding(vip_health.cause) if vip_health.cause else None,

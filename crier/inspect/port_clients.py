@@ -1,9 +1,8 @@
 """Defines what a speaker reports in `/status` about the real clients of each port that its node serves.
 
-An *attempt* is a SYN, a new UDP flow, or a second of a UDP flow that lasts.  It has *failed* if it gets
-no reply.  A client is *known* if it has had a reply from that port on that node.  The speaker decides a
-port's state (`speaker/features/clients/history.py`), and `crier status`, `crier why` and the status page
-only word it.
+An *attempt* is a SYN, a new UDP flow, or a second of a UDP flow that lasts.  It gets a reply, a refusal, or
+nothing.  The speaker decides which of these are failures, and a port's state
+(`speaker/features/clients/history.py`).  `crier status`, `crier why` and the status page only word it.
 """
 
 from __future__ import annotations
@@ -14,13 +13,11 @@ import msgspec
 
 RECENT: Final = 60
 """Seconds for which a served client shows that a port works."""
-SHARE_WINDOW: Final = 10
-"""Seconds over which the share of failed attempts is taken."""
 
 SERVED: Final = "served"
-"""A client has been served recently, and no known client has failed since."""
+"""A client has been served recently, and no attempt has failed since."""
 PARTIAL: Final = "partial"
-"""Some attempts get a reply, but a notable share of the known clients' attempts fails."""
+"""Some attempts get a reply, but a notable share fails."""
 FAILING: Final = "failing"
 """All attempts fail, although the port should reply."""
 UNREPLIED: Final = "unreplied"
@@ -48,18 +45,22 @@ class PortClients(msgspec.Struct, frozen=True):
     state: str = ""
     """`served`, `partial`, `failing` or `unreplied`; "" if handshakes get a reply, but none is completed."""
     attempts: int = 0
-    """With `partial`, those of known clients in the last ten seconds.  With `failing`, all since the last
-    reply.  Otherwise 0.
-    """
-    failures: int = 0
-    """How many of `attempts` have failed."""
+    """With `failing` and `unreplied`, those since the last reply.  Otherwise the most recent ones."""
+    unreplied: int = msgspec.field(default=0, name="failures")
+    """How many of `attempts` have got no reply."""
+    refusals: int = 0
+    """How many of these have got a reset, or an ICMP error which says that nothing listens."""
     age: int = 0
     """Seconds since the last served client with `served`, and otherwise since the last failure."""
-    has_known_clients: bool = False
-    """True if the failures include clients that the port has replied to before."""
-    is_refused: bool = False
-    """True if the failures include resets, or ICMP errors which say that nothing listens."""
     served: tuple[str, ...] = ()
     """The origins, `lan` and `routed`, of the clients that were served in the last minute."""
     stalled: tuple[str, ...] = ()
     """The origins of the TCP handshakes that have stopped after the SYN-ACK in the last minute."""
+
+    @property
+    def replies(self) -> int:
+        return self.attempts - self.unreplied
+
+    @property
+    def is_faulty(self) -> bool:
+        return self.state in (FAILING, PARTIAL)

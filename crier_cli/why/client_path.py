@@ -27,7 +27,7 @@ from crier.diagnosis.admission import Admissions
 from crier.diagnosis.checks.client.arp import THIS_MACHINE, check_neighbor_entry, judge_replies
 from crier.diagnosis.checks.client.connections import FailureExplainer, check_stalled_clients
 from crier.diagnosis.checks.return_path import find_asymmetry
-from crier.diagnosis.checks.vip.clients import explain_failing_clients
+from crier.diagnosis.checks.vip.clients import describe_counts, explain_failing_clients
 from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.observer import find_skip_reason, read_clients
 from crier.diagnosis.scales import OUTCOME_OF_SEVERITY, Outcome
@@ -36,7 +36,7 @@ from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import LocalProbe
-from crier.inspect.port_clients import FAILING, PARTIAL, ROUTED, SERVED, UNREPLIED, PortClients
+from crier.inspect.port_clients import PARTIAL, ROUTED, SERVED, UNREPLIED, PortClients
 from crier.inspect.speaker_documents import Connection
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy
@@ -201,9 +201,11 @@ class ClientPath:
         steps, range_ports = [], self._service.range_ports
         for node, each in clients:
             is_unreplied_udp = (each.protocol, each.state) == ("UDP", UNREPLIED)
-            is_closed = is_unreplied_udp and each.is_refused and ("UDP", each.port) not in range_ports
-            if each.state in (FAILING, PARTIAL) or is_closed:
-                step = replace(explain_failing_clients(node, each, self._service.key), check=StepName.REPLIES)
+            is_closed = is_unreplied_udp and each.refusals and ("UDP", each.port) not in range_ports
+            if each.is_faulty or is_closed:
+                is_silent = self._cluster.speaker_reports[node].may_not_forward
+                step = explain_failing_clients(node, each, self._service.key, blames_node=is_silent)
+                step = replace(step, check=StepName.REPLIES)
                 if self._is_fault(each):
                     self._enter_clients(each, "partial" if each.state == PARTIAL else "fail")
                     steps.append(step)
@@ -212,13 +214,17 @@ class ClientPath:
                     steps.append(replace(step, severity="warning"))
             elif is_unreplied_udp:  # some applications send no reply
                 self._enter_clients(each, "inconclusive")
-        return sorted(steps, key=lambda step: step.severity != "error")[:MAX_CLIENT_STEPS]
+                text = f"{each.address}: at UDP port {each.port}, {describe_counts([each])}"
+                steps.append(step_finding(StepName.REPLIES, "skipped", text))
+        steps.sort(key=lambda step: (step.severity != "error", not step.is_problem))
+        return steps[:MAX_CLIENT_STEPS]
 
     def _is_fault(self, clients: PortClients) -> bool:
         """Return False for failures that a policy may intend, or that a newer test contradicts."""
         row = self._get_row(clients.protocol, clients.port)
-        is_outdated = clients.age > MAX_FAULT_AGE and "ok" in (row.this_machine, row.other_nodes)
-        return (clients.has_known_clients or clients.is_refused) and not is_outdated
+        if clients.refusals:
+            return clients.age <= MAX_FAULT_AGE or "ok" not in (row.this_machine, row.other_nodes)
+        return {"ok", "inconclusive"}.isdisjoint((row.this_machine, row.other_nodes, row.serving_nodes))
 
     def _judge_other_nodes(self, tests: TestsBySender, local: LocalProbe | None) -> list[Finding]:
         """Enter the SYNs that nodes have sent over the LAN, and return their steps.
@@ -304,6 +310,8 @@ def _describe_replies(replies: Sequence[PortClients]) -> Iterator[Finding]:
         served = [each for each in replies if each.protocol == protocol]
         ports, age = format_ranges(each.port for each in served), min(each.age for each in served)
         text = f"{served[0].address}: {protocol} port {ports} replied to clients {format_age(age)}"
+        if any(each.attempts for each in served):
+            text += f"; {describe_counts(served)}"
         yield step_finding(StepName.REPLIES, "ok", text)
 
 

@@ -349,7 +349,8 @@ class ServicePath:
                 yield replace(_as_answer_step(cause), about=vip.address, text=vip.note)
                 continue
             where = f" on {', '.join(vip.interfaces)}" if vip.interfaces else ""
-            text, note = f"{comma_list(vip.answering, 'no node')} answers{where}", "" if cause else vip.note
+            text = f"{comma_list(vip.answering, 'no node')} answers{where}"
+            note = "" if cause or vip.note == vip_health.client_counts else vip.note
             if note:  # if the owner's speaker is silent, only the note says that other nodes get replies
                 text = f"{text} ({note})" if vip.answering else note
             yield step_finding(StepName.ANSWER, "ok", f"{vip.address}: {text}")

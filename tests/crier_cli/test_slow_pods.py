@@ -133,7 +133,7 @@ class ApiWithSilentController(SlowApi):
         ({"gossip": [PortCheck("iris2", "192.0.2.2", 7946, node_answers=False)]}, 2.5),
         ({"node": "iris2", "sysctls": {"all": {"forwarding": 0}}}, 2.5),
         ({"node": "iris2", "clients": [PortClients("192.0.2.9", "TCP", 80, "failing")]}, 2.5),
-        ({"node": "iris2", "clients": [PortClients("192.0.2.9", "TCP", 80, "failing", is_refused=True)]}, 10),
+        ({"node": "iris2", "clients": [PortClients("192.0.2.9", "TCP", 80, "failing", refusals=3)]}, 10),
         ({"failed_tests": [FailedTest("iris3", ())]}, 10),
     ],
 )

@@ -64,7 +64,7 @@ class Prometheus:
 
         def scale(rule: dict[str, object]) -> object:
             text = re.sub(r"\b(\d+)m\b", lambda minutes: f"{int(minutes[1]) * MINUTE}s", json.dumps(rule))
-            return rule if rule["alert"] == SELF_CHECKS else json.loads(text)
+            return rule if rule.get("alert") == SELF_CHECKS else json.loads(text)
 
         groups = [{**group, "rules": list(map(scale, group["rules"]))} for group in RULES["groups"]]
         (self._directory / "rules.yaml").write_text(json.dumps({"groups": groups}), encoding="utf-8")

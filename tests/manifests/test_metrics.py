@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -29,6 +30,7 @@ from speaker.ipc.messages import DataPlaneEvent, Hello
 from speaker.metrics import Metrics
 from tests.manifests import helm
 from tests.manifests.metrics import (
+    ALERTS,
     CONTROLLER,
     DASHBOARD,
     RULES,
@@ -90,7 +92,7 @@ def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
             *Report(settings(), dataplane, unused).metrics(),
             *list_metrics(unused),
             *ServingTests.list_metrics(unused),
-            *ClientHealth.list_metrics(unused),
+            *ClientHealth(Mock(), Mock()).list_metrics(),
         )
         if keeping
         else ()
@@ -141,7 +143,8 @@ def test_our_metrics_have_our_prefix_and_a_help_text() -> None:
 @pytest.mark.parametrize(("name", "expression"), [*expressions()])
 def test_the_dashboard_reads_existing_metrics(name: str, expression: str) -> None:
     printed = {**table(controller()), **table(speaker(keeping=True).registry)}
-    read = set(re.findall(r"\b(?:metallb|crier)_[a-z0-9_]+", expression))
+    printed |= {each: ("gauge", ()) for each, _ in expressions()}  # the recording rules
+    read = set(re.findall(r"\b(?:port:)?(?:metallb|crier)_[a-z0-9_:]+", expression))
     assert read <= printed.keys(), f"{name} reads a metric that does not exist"
     assert read
     own = {"pod", "job", "namespace", "instance"}  # Prometheus adds these
@@ -151,8 +154,7 @@ def test_the_dashboard_reads_existing_metrics(name: str, expression: str) -> Non
 
 
 def test_metallbs_alerts_are_all_there() -> None:
-    alerts = {rule["alert"] for group in RULES["groups"] for rule in group["rules"]}
-    assert alerts >= {
+    assert ALERTS.keys() >= {
         "MetalLBStaleConfig", "MetalLBConfigNotLoaded", "MetalLBAddressPoolExhausted",
         "MetalLBBGPSessionDown",
         *(f"MetalLBAddressPoolUsage{percent}Percent" for percent in (75, 85, 95)),
@@ -282,7 +284,7 @@ TIMES: dict[str, dict[str, Any]] = {
 def test_alerts_fire(name: str, tmp_path: Path) -> None:
     """After 15 minutes, exactly one alert of this name fires, with the labels in its texts."""
     case, alert = TIMES[name], name.partition(",")[0]
-    rule = next(rule for group in RULES["groups"] for rule in group["rules"] if rule["alert"] == alert)
+    rule = ALERTS[alert]
     expected = {"exp_labels": case["labels"]}
     # the texts are Go templates; the test fills in their labels
     texts = dict(rule["annotations"])

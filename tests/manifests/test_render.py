@@ -700,11 +700,13 @@ def test_alerts_are_chosen_one_by_one(tmp_path: Path) -> None:
     def alerts(values: dict[str, Any]) -> dict[str, dict[str, Any]]:
         documents = helm.render({"prometheus": {"prometheusRule": {"enabled": True, **values}}}, tmp_path)
         (rule,) = (document for document in documents if document["kind"] == "PrometheusRule")
-        return {each["alert"]: each for group in rule["spec"]["groups"] for each in group["rules"]}
+        rules = (each for group in rule["spec"]["groups"] for each in group["rules"])
+        return {each.get("alert") or each["record"]: each for each in rules}
 
     usual = alerts({})
     source = yaml.safe_load((MANIFESTS / "chart" / "files" / "prometheus" / "alerts.yaml").read_text())
     assert list(usual.values()) == [rule for group in source["spec"]["groups"] for rule in group["rules"]]
+    assert [name for name in alerts({"disabledAlerts": ["CrierClientsFail"]}) if ":" in name] == []
     for disabled in (["CrierFlapping", "MetalLBAddressPoolUsage85Percent"], list(usual)):
         assert alerts({"disabledAlerts": disabled}).keys() == usual.keys() - disabled
     chosen = alerts(

@@ -133,14 +133,16 @@ spec:
     {{- range $group := $alerts.spec.groups }}
         {{- $enabled := list }}
         {{- range $rule := $group.rules }}
-        {{- $switch := $rule.alert | trimPrefix "MetalLB" | regexFind "^(StaleConfig|ConfigNotLoaded|AddressPoolExhausted|AddressPoolUsage|BGPSessionDown)" }}
+        {{- /* The recording rules serve only one alert. */}}
+        {{- $name := default "CrierClientsFail" $rule.alert }}
+        {{- $switch := $name | trimPrefix "MetalLB" | regexFind "^(StaleConfig|ConfigNotLoaded|AddressPoolExhausted|AddressPoolUsage|BGPSessionDown)" }}
         {{- $switch = replace "BGPS" "bgpS" $switch | untitle }}
         {{- $how := default (dict "enabled" true) (index $values.prometheusRule $switch) }}
         {{- $rules := list $rule }}
         {{- if eq $switch "addressPoolUsage" }}
         {{- /* the file has alerts for three thresholds; the first is the template for the thresholds in the values */}}
         {{- $rules = list }}
-        {{- if contains "75" $rule.alert }}
+        {{- if contains "75" $name }}
         {{- range $how.thresholds }}
         {{- $one := $rule | toYaml | replace "75" (toString .percent) | fromYaml }}
         {{- with .labels }}
@@ -158,12 +160,15 @@ spec:
         {{- with $how.labels }}
         {{- $_ := set $rule "labels" (include "crier.texts" . | fromYaml) }}
         {{- end }}
-        {{- if and $how.enabled (not (has $rule.alert $disabled)) }}
+        {{- if and $how.enabled (not (has (default $name $rule.alert) $disabled)) }}
         {{- $enabled = append $enabled $rule }}
         {{- end }}
         {{- end }}
         {{- end }}
     - name: {{ $group.name }}
+      {{- with $group.interval }}
+      interval: {{ . }}
+      {{- end }}
       rules: {{- toYaml $enabled | nindent 8 }}
     {{- end }}
     {{- with $values.prometheusRule.extraAlerts }}

@@ -14,7 +14,6 @@ from typing import Final
 from msgspec import Struct, field
 
 from crier.election.reasons import UsedByNode
-from crier.inspect.port_clients import Port
 from crier.inspect.speaker_documents import GatewayStatus
 from crier.kube import resources
 from crier.kube.events import EventType, Reference
@@ -79,15 +78,6 @@ def node_fails_tests(service: Service, node: str, successor: str) -> Event:
         )
         result += "the nodes that work now"
     return Event(_about(service), "Warning", "NodeFailsTests", f"test SYNs fail through {node}, {result}")
-
-
-def clients_fail(service: Service, node: str, port: Port) -> Event:
-    """Return the event for a port that has served its clients before, and now fails all of them."""
-    message = (
-        f"{port.protocol} port {port.port} of {port.address} has replied to no client on {node} "
-        f"for a minute, although it did before; run `crier why {service.key}`"
-    )
-    return Event(_about(service), "Warning", "ClientsFail", message)
 
 
 def kube_proxy(node: str, problem: str) -> Event:

@@ -1,7 +1,7 @@
 """Chooses the ports whose clients are counted, reads their counters each second, and reports the results.
 
 A node watches the ports of the VIPs that it announces, in layer 2 or by BGP, and with `--balance` all ports.
-It goes on watching a VIP that has left: it may keep flows, and still knows the clients if the VIP returns.
+It goes on watching a VIP that has left: it may keep flows, and the VIP may return.
 Only ports with recent attempts cost more than one comparison in a second.
 """
 
@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from itertools import chain, islice
+from typing import Final, TypeAlias
 
 import trio
 from msgspec.structs import replace
@@ -18,32 +19,38 @@ from msgspec.structs import replace
 from crier.election.cluster_state import ClusterView
 from crier.inspect import port_clients
 from crier.inspect.move_tests import Tally
-from crier.inspect.port_clients import RECENT, Port, PortClients
+from crier.inspect.port_clients import RECENT, Port
+from crier.inspect.port_ranges import find_on_demand_ports
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.model.service import Service
-from crier.ops import logs
 from crier.ops.metrics import Family, Reported
 from crier.ops.pacing import sleep_until_tick
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
-from speaker.controlplane.status import events
-from speaker.features.clients.history import PortHistory
+from speaker.features.clients.history import Counts, PortHistory
 from speaker.features.persistence.feature import ConnectionPersistence
 from speaker.features.persistence.kernel.attempts import AttemptCounters
 from speaker.features.persistence.kernel.keys import PROTOCOLS
 from speaker.features.persistence.kernel.layout import Attempts
-
-log = logs.get(__name__)
 
 READ_INTERVAL: Final = 1.0
 SETTLING_TIME: Final = 1.5 * READ_INTERVAL
 """Seconds after a port's last attempt in which a reading can still turn it into a failure."""
 MAX_LISTED_PORTS: Final = 2048
 """Largest number of ports in `/status`.  Those with failures come first."""
-MAX_VIP_LABELS: Final = 256
-"""Largest number of VIPs with series of their own in a metric.  Further VIPs share the label `OTHER_VIPS`."""
-OTHER_VIPS: Final = "other"
+MAX_SERIES: Final = 1024
+"""Largest number of ports with series of their own in a metric.  Further ports share `OTHER_PORTS`."""
+LABELS: Final = ("ip", "protocol", "port")
+OTHER_PORTS: Final = ("other", "", "")
+COUNTERS: Final = {
+    "attempts": "Clients' attempts on this node: SYNs, new UDP flows, and each second of a lasting UDP flow.",
+    "replies": "Attempts that have got a reply.",
+    "refusals": "Attempts that have got a reset, or ICMP's port unreachable.",
+    "failures": "Refusals, and attempts without any response on ports that should reply to everybody.",
+}
+"""The help text for each field of `Counts`."""
 _NO_ATTEMPTS: Final = Attempts()
+_Labels: TypeAlias = tuple[str, str, str]
 
 
 class ClientHealth(Feature):
@@ -58,8 +65,8 @@ class ClientHealth(Feature):
         self._histories: dict[Port, PortHistory] = {}
         self._active_at: dict[Port, float] = {}
         """The ports with attempts in the last minute, and the time of the last."""
-        self._outages: set[Port] = set()
-        self._totals: dict[str, Tally] = {}
+        self._on_demand: set[Port] = set()
+        self._totals: dict[_Labels, Counts] = {}
         self._untaken: dict[Port, Tally] = {}
 
     async def start(self, nursery: trio.Nursery) -> None:
@@ -111,10 +118,15 @@ class ClientHealth(Feature):
         self._services = services
         self._histories = {port: self._histories[port] for port in kept}
         self._active_at = {port: at for port, at in self._active_at.items() if port in kept}
-        self._outages &= kept
         self._untaken = {port: tally for port, tally in self._untaken.items() if port in kept}
-        labels = {OTHER_VIPS, *(port.address for port in services)}
-        self._totals = {label: tally for label, tally in self._totals.items() if label in labels}
+        by_key = {each.key: each for each in services.values()}
+        on_demand = {key: find_on_demand_ports(each) for key, each in by_key.items()}
+        self._on_demand = {port for port, each in services.items() if port[1:] in on_demand[each.key]}
+        labels = {OTHER_PORTS, *map(self._label, services)}
+        self._totals = {label: counts for label, counts in self._totals.items() if label in labels}
+
+    def _label(self, port: Port) -> _Labels:
+        return port.address, port.protocol, "range" if port in self._on_demand else str(port.port)
 
     def apply(self, increases: Mapping[Port, Attempts], now: float) -> None:
         """Apply one reading of the counters."""
@@ -124,70 +136,55 @@ class ClientHealth(Feature):
         for port in (port for port, at in self._active_at.items() if now <= at + SETTLING_TIME):
             counted = increases.get(port, _NO_ATTEMPTS)
             if hides_replies and port.protocol == "UDP":  # silence proves nothing
-                counted = counted._replace(attempts=counted.replies, known_attempts=counted.known_replies)
+                counted = counted._replace(attempts=counted.replies)
             if port not in self._histories:
                 self._histories[port] = PortHistory(port)
-            self._count(port, self._histories[port].add(counted, now))
-        self._report_outages(now)
+            has_source_ranges, is_on_demand = self._services[port].has_source_ranges, port in self._on_demand
+            counts = self._histories[port].add(
+                counted, now, has_source_ranges=has_source_ranges, is_on_demand=is_on_demand
+            )
+            self._count(port, counts)
 
-    def _count(self, port: Port, tally: Tally) -> None:
-        has_room = port.address in self._totals or len(self._totals) < MAX_VIP_LABELS
-        label = port.address if has_room else OTHER_VIPS
-        self._totals[label] = self._totals.get(label, Tally()).plus(tally)
+    def _count(self, port: Port, counts: Counts) -> None:
+        if (label := self._label(port)) not in self._totals and len(self._totals) >= MAX_SERIES:
+            label = OTHER_PORTS
+        self._totals[label] = self._totals.get(label, Counts()).plus(counts)
+        # A test SYN settles any doubt about a TCP port.
+        tally = Tally(counts.attempts, counts.failures if port.protocol == "UDP" else counts.unreplied)
         self._untaken[port] = self._untaken.get(port, Tally()).plus(tally)
-
-    def _report_outages(self, now: float) -> None:
-        """Record one Event for each Service whose outage has just begun."""
-        before = {self._services[port].key for port in self._outages}
-        self._outages = {port for port in self._active_at if self._histories[port].has_outage(now)}
-        for port in sorted(self._outages):
-            if (service := self._services[port]).key not in before:
-                before.add(service.key)
-                log.warning("outage", service=service.key, vip=port.address, port=port.port)
-                self._context.record_event(
-                    events.clients_fail(service, self._context.settings.node_name, port)
-                )
 
     def take_client_attempts(self) -> Mapping[Port, Tally]:
         taken, self._untaken = self._untaken, {}
         return taken
 
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
-        reports = map(partial(self._describe, now=trio.current_time()), self._active_at)
-        worst_first = sorted(reports, key=lambda each: (not each.failures, each.state != port_clients.SERVED))
+        now = trio.current_time()
+        reports = (self._histories[port].describe(now) for port in self._active_at)
+        worst_first = sorted(
+            reports, key=lambda each: (not each.is_faulty, each.state != port_clients.SERVED)
+        )
         return replace(document, clients=tuple(worst_first[:MAX_LISTED_PORTS]))
 
-    def _describe(self, port: Port, now: float) -> PortClients:
-        report = self._histories[port].describe(now)
-        if report.state != port_clients.FAILING or report.has_known_clients:
-            return report
-        # Source ranges drop the packets of strangers, and the ports of a range open only on demand.
-        service = self._services[port]
-        is_denied = service.has_source_ranges and not report.is_refused
-        is_expected = is_denied or (port.protocol, port.port) in service.range_ports
-        return self._histories[port].describe(now, admits_all=False) if is_expected else report
-
     def list_metrics(self) -> Iterator[Family]:
+        for field, text in COUNTERS.items():
+            samples = partial(self._list_totals, field)
+            yield Reported(f"crier_speaker_client_{field}_total", text, "counter", samples, LABELS)
         yield Reported(
-            "crier_speaker_client_attempts_total",
-            "Attempts of clients on this node: SYNs, new UDP flows, and each second of a lasting UDP flow.",
-            "counter",
-            lambda: [((label,), tally.tries) for label, tally in self._totals.items()],
-            ("ip",),
-        )
-        yield Reported(
-            "crier_speaker_client_failures_total",
-            "Attempts without a reply, except on UDP ports that have never replied.",
-            "counter",
-            lambda: [((label,), tally.failures) for label, tally in self._totals.items()],
-            ("ip",),
-        )
-        yield Reported(
-            "crier_speaker_client_outage",
-            "1 for a VIP with a port that has served its clients before, and has failed all for a minute.",
+            "crier_speaker_client_reliable_udp_port",
+            "1 for a UDP port that has replied to nearly all of many attempts, so that silence is a failure.",
             "gauge",
-            lambda: [
-                ((vip,), 1) for vip in sorted({port.address for port in self._outages})[:MAX_VIP_LABELS]
-            ],
-            ("ip",),
+            lambda: [(labels, 1) for labels in self._list_reliable_udp_ports()],
+            LABELS,
         )
+
+    def _list_totals(self, field: str) -> list[tuple[_Labels, int]]:
+        """Include idle ports while there is room: an alert ends when its port has no series."""
+        idle = (label for label in map(self._label, self._services) if label not in self._totals)
+        labels = dict.fromkeys(chain(self._totals, islice(idle, max(MAX_SERIES - len(self._totals), 0))))
+        return [(label, getattr(self._totals.get(label, Counts()), field)) for label in labels]
+
+    def _list_reliable_udp_ports(self) -> Iterator[_Labels]:
+        for port, history in self._histories.items():
+            is_open_to_all = port not in self._on_demand and not self._services[port].has_source_ranges
+            if port.protocol == "UDP" and history.is_reliable and is_open_to_all:
+                yield from {self._label(port)} & self._totals.keys()

@@ -17,10 +17,10 @@ from tests.crier.diagnosis.builders import WEB, with_host, with_service_ports
 from tests.crier_cli.builders import change_vips, cluster
 from tests.crier_cli.why.clients import served, unreplied, with_clients
 
+MAIL = "10.20.30.2"
 TCP_SERVED, UDP_SERVED = served(WEB, "TCP", 53), served(WEB, "UDP", 53)
-DEAD = PortClients(WEB, "UDP", 53, "failing", 40, 40, has_known_clients=True)
-HALF = replace(DEAD, state="partial", failures=20)
-DENIED = replace(DEAD, protocol="TCP", has_known_clients=False)
+DEAD = PortClients(WEB, "UDP", 53, "failing", 40, 40)
+HALF = replace(DEAD, state="partial", unreplied=20)
 
 
 def serving(**by_node):
@@ -44,10 +44,9 @@ def list_problems(state):
         ({}, "ok", "announced", "unconfirmed"),
         ({"iris1": [TCP_SERVED, UDP_SERVED]}, "ok", "ok", "works"),
         ({"iris1": [unreplied(WEB, "UDP", 53)]}, "ok", "announced", "unconfirmed"),
-        ({"iris1": [TCP_SERVED, replace(DEAD, state="unreplied")]}, "ok", "announced", "unconfirmed"),
+        ({"iris1": [TCP_SERVED, replace(DEAD, state="unreplied")]}, "ok", "ok", "unconfirmed"),
         ({"iris2": [TCP_SERVED, DEAD]}, "ok", "announced", "unconfirmed"),  # a former owner
         ({"iris1": [DEAD]}, "failing", "failing", "broken"),
-        ({"iris1": [DENIED]}, "failing", "failing", "unconfirmed"),
         ({"iris1": [TCP_SERVED, DEAD]}, "partial", "partial", "partial"),
         ({"iris1": [HALF]}, "partial", "partial", "partial"),
     ],
@@ -62,9 +61,13 @@ def test_green_needs_served_clients(by_node, health, shown, verdict):
 @pytest.mark.parametrize(
     ("clients", "words", "cause"),
     [
-        (DEAD, "UDP port 53 on iris1 replies to no client", "(the chain FORWARD)"),
-        (replace(DEAD, is_refused=True), "UDP port 53 on iris1 refuses its clients", "targetPort"),
-        (HALF, "50% of the clients' attempts fail at UDP port 53 on iris1", "some pods"),
+        (DEAD, "at UDP port 53 on iris1, 0 of 40 attempts got a reply", "(the chain FORWARD)"),
+        (
+            replace(DEAD, refusals=9),
+            "at UDP port 53 on iris1, 0 of 40 attempts got a reply, and 9 were refused",
+            "targetPort",
+        ),
+        (HALF, "at UDP port 53 on iris1, 20 of 40 attempts (50%) got a reply", "some pods"),
     ],
 )
 def test_status_names_the_node_and_why_the_cause(clients, words, cause):
@@ -82,13 +85,13 @@ def test_a_known_cause_replaces_the_guesses():
 
 
 def test_why_names_a_closed_udp_port_that_has_never_replied():
-    state = serving(iris1=[replace(unreplied(WEB, "UDP", 53), is_refused=True)])
+    state = serving(iris1=[replace(unreplied(WEB, "UDP", 53), refusals=1)])
     assert (why(state).verdict, list_problems(state)) == ("broken", [])
 
 
 @pytest.mark.parametrize(("age", "verdict"), [(0, "partial"), (20, "unconfirmed")])
-def test_a_newer_test_outweighs_only_old_failures(age, verdict):
-    state = serving(iris1=[replace(DEAD, protocol="TCP", age=age)])
+def test_a_newer_test_outweighs_only_old_refusals(age, verdict):
+    state = serving(iris1=[replace(DEAD, protocol="TCP", refusals=40, age=age)])
     assert why(state, {"iris2": [LanConnection("iris1", WEB, 53, 3, 3)]}).verdict == verdict
 
 
@@ -98,3 +101,31 @@ def test_a_node_with_a_share_of_the_connections_counts():
     )
     (vip,) = overview(state).vips
     assert (vip.health, "on iris2" in vip.note, why(state).verdict) == ("partial", True, "partial")
+
+
+@pytest.mark.parametrize("clients", [DEAD, HALF])
+def test_silent_clients_are_no_fault_while_a_test_passes(clients):
+    state = serving(iris1=[replace(clients, protocol="TCP")])
+    assert why(state, {"iris2": [LanConnection("iris1", WEB, 53, 3, 3)]}).verdict == "unconfirmed"
+
+
+def test_the_share_is_shown_also_if_it_is_no_fault():
+    state = serving(iris1=[replace(TCP_SERVED, attempts=1000, unreplied=1)])
+    (vip,) = overview(state).vips
+    assert (vip.shown_health, vip.note) == ("ok", "999 of 1000 attempts (99%) got a reply")
+    assert sum(vip.note in str(step) for step in why(state).steps) == 1
+
+
+@pytest.mark.parametrize(
+    ("failing", "others", "headings"),
+    [
+        (replace(DEAD, refusals=40), [], [f"{WEB} (default/web)", f"{MAIL} (default/mail)"]),
+        (DEAD, [served("192.0.2.99", "TCP", 80)], [f"{WEB} (default/web)", f"{MAIL} (default/mail)"]),
+        (DEAD, [], ["iris1"]),
+    ],
+    ids=["refused", "another VIP serves", "no VIP serves"],
+)
+def test_each_service_has_its_own_finding_unless_the_node_serves_nobody(failing, others, headings):
+    state = cluster({"web": (WEB,), "mail": (MAIL,)}, placed={"web": "iris1", "mail": "iris1"})
+    state = with_clients(state, {"iris1": [failing, replace(failing, address=MAIL), *others]})
+    assert sorted(each.about for each in list_problems(state)) == sorted(headings)

@@ -30,7 +30,7 @@ from lab.services import CATALOGUE
 from tests.e2e.image.prometheus import answers
 from tests.e2e.image.runc import RuncWorkloads, download_profile, remove_cgroups
 from tests.e2e.migration.stage import Stage, open_stage
-from tests.manifests.metrics import CONTROLLER, RULES, SPEAKER, expressions, promtool
+from tests.manifests.metrics import ALERTS, CONTROLLER, SPEAKER, expressions, promtool
 from tests.manifests.render import kustomize
 from tests.tools.waiting import PATIENCE, eventually
 
@@ -107,15 +107,15 @@ def check_dashboard(pages: Mapping[str, str], directory: Path) -> None:
     """Check that each panel shows data, and that no alert fires on a healthy cluster."""
     asked = dict(expressions())  # the PromQL of each alert and dashboard panel, by name
     counts = answers(pages, asked.values(), directory)  # the number of series that Prometheus returns
-    alerts = {rule["alert"] for group in RULES["groups"] for rule in group["rules"]}
     empty = {
         name
         for name, each in asked.items()
-        if name not in alerts and not counts[each] and not any(idle in each for idle in IDLE)
+        if name not in ALERTS and not name.startswith("port:")  # recording rules do not run here
+        if not counts[each] and not any(idle in each for idle in IDLE)
     }
     assert not empty, f"panels without data: {empty}"
-    firing = {name for name in alerts if counts[asked[name]]}
-    starved = {name for name in alerts if any(metric in asked[name] for metric in STARVED)}
+    firing = {name for name in ALERTS if counts[asked[name]]}
+    starved = {name for name in ALERTS if any(metric in asked[name] for metric in STARVED)}
     assert len(starved) == len(STARVED)  # each of these metrics has one alert
     assert not firing - starved, "alerts on a healthy cluster"
 

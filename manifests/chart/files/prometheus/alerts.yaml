@@ -96,14 +96,6 @@ spec:
             severity: critical
           annotations:
             summary: 'ARP or ND queries for the VIP {{ $labels.ip }} show an error: {{ $labels.what }}'
-        - alert: CrierClientsFail
-          # The speaker has waited for a minute already.  Scanners, denied hosts and one-way UDP do not count.
-          expr: max by (ip) (crier_speaker_client_outage) == 1
-          labels:
-            severity: critical
-          annotations:
-            summary: 'A port of the VIP {{ $labels.ip }} has failed all its clients on a node for a minute'
-            description: 'crier why {{ $labels.ip }} names the port, the node and the likely cause.'
         - alert: CrierNodeFailsTests
           expr: sum by (failing_node) (crier_speaker_failing_vips) > 0
           for: 1m
@@ -227,3 +219,49 @@ spec:
             severity: warning
           annotations:
             summary: '{{ $value }} Services have no address'
+    - name: crier.clients
+      interval: 15s
+      rules:
+        # Each port's numbers in the last minute, on all nodes. Five points of a subquery work with any scrape interval up to 1m.
+        - record: port:crier_client_replies:1m
+          expr: sum by (ip, protocol, port) (increase(crier_speaker_client_replies_total{ip!="other"}[74s:15s]))
+        - record: port:crier_client_refusals:1m
+          expr: sum by (ip, protocol, port) (increase(crier_speaker_client_refusals_total[74s:15s]))
+        - record: port:crier_client_failures:1m
+          # After a restart or a move, only Prometheus knows that a silent UDP port used to reply.
+          expr: >-
+            sum by (ip, protocol, port) (increase(crier_speaker_client_attempts_total[74s:15s])) - port:crier_client_replies:1m
+            and on (ip, protocol, port) max_over_time(crier_speaker_client_reliable_udp_port[15m])
+            or sum by (ip, protocol, port) (increase(crier_speaker_client_failures_total[74s:15s]))
+        - record: port:crier_client_failures_times_replies:1m
+          expr: port:crier_client_failures:1m * port:crier_client_replies:1m
+        - record: port:crier_client_usual_failures:1m
+          # The failures that the port has had while it replied, as of denied hosts. Those of an outage count for little.
+          expr: >-
+            max_over_time(port:crier_client_failures_times_replies:1m[1h]) / (max_over_time(port:crier_client_replies:1m[1h]) > 0)
+            or 0 * port:crier_client_replies:1m
+        - alert: CrierClientsFail
+          expr: |-
+            (
+              # For two minutes, there have been more failures than usual,
+              min_over_time(port:crier_client_failures:1m[110s]) > 1.5 * port:crier_client_usual_failures:1m
+              and port:crier_client_replies:1m offset 105s
+              # and either half of the replies have just gone,
+              and (
+                port:crier_client_replies:1m < avg_over_time(port:crier_client_replies:1m[10m]) / 2
+                # or a port that has replied at any time has begun to refuse, as after a quiet night.
+                or port:crier_client_refusals:1m > port:crier_client_replies:1m
+                and on (ip, protocol, port) max_over_time(crier_speaker_client_replies_total[1h]) > 0
+                unless max_over_time(port:crier_client_refusals:1m[1h] offset 3m) > 0
+              )
+              # The alert then stays for as long as the port exists,
+              or max by (ip, protocol, port) (ALERTS{alertname="CrierClientsFail"})
+              and last_over_time(port:crier_client_replies:1m[5m])
+            )
+            # until the replies outnumber the unusual failures.
+            unless (port:crier_client_replies:1m > 0) > port:crier_client_failures:1m - port:crier_client_usual_failures:1m
+          labels:
+            severity: critical
+          annotations:
+            summary: '{{ $labels.protocol }} port {{ $labels.port }} of the VIP {{ $labels.ip }} has replied before, and now fails its clients'
+            description: 'crier why {{ $labels.ip }} names the node and the likely cause.'

@@ -61,8 +61,7 @@ class AttemptCounters:
 
 
 def _subtract(value: bytes, earlier: bytes) -> Attempts:
-    """Return the difference of two entries' counters.  Their last field is no counter."""
-    pairs = zip(ATTEMPTS.unpack(value)[:-1], ATTEMPTS.unpack(earlier)[:-1], strict=True)
+    pairs = zip(ATTEMPTS.unpack(value), ATTEMPTS.unpack(earlier), strict=True)
     return Attempts(*((new - old) % _COUNTER_RANGE for new, old in pairs))
 
 

@@ -469,7 +469,7 @@ class Counters(NamedTuple):
         return cls(*COUNTERS.unpack(data))
 
 
-ATTEMPTS: Final = struct.Struct("<I I I I I I I I I 32s")
+ATTEMPTS: Final = struct.Struct("<I I I I I I I")
 
 
 class Attempts(NamedTuple):
@@ -477,14 +477,11 @@ class Attempts(NamedTuple):
 
     attempts: int = 0
     replies: int = 0
-    known_attempts: int = 0
-    known_replies: int = 0
     refusals: int = 0
     served_on_lan: int = 0
     served_routed: int = 0
     stalls_on_lan: int = 0
     stalls_routed: int = 0
-    known_clients: bytes = bytes(32)
 
     def pack(self) -> bytes:
         return ATTEMPTS.pack(*self)

@@ -16,7 +16,7 @@ from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.clients import feature
 from speaker.features.persistence.kernel.layout import Attempts
 
-SERVED, DEAD, DENIED = Attempts(5, 5, 5, 5, served_on_lan=5), Attempts(5, 0, 5), Attempts(5)
+SERVED, SILENT, REFUSED = Attempts(10, 10, served_on_lan=10), Attempts(5), Attempts(5, refusals=5)
 PORTS = ServicePort("TCP", 53), ServicePort("UDP", 53)
 DNS, WEB, FAR = (
     Service(namespace="default", name=name, uid=name, ports=PORTS) for name in ("dns", "web", "far")
@@ -29,8 +29,8 @@ class Node:
     """It announces `dns` in layer 2, and `web` by BGP."""
 
     def __init__(self, monkeypatch, nursery):
-        self.events, self.watched, self._counted = [], [], {}
-        self.context = Mock(announced_in_layer2={DNS.key}, record_event=self.events.append)
+        self.watched, self._counted = [], {}
+        self.context = Mock(announced_in_layer2={DNS.key})
         self.context.settings = Mock(node_name="a", balance=False)
         self.context.bgp.announced, self.context.dataplane.addresses = {WEB.key: ()}, None
         self.persistence = Mock(manager=Mock(may_miss_replies=False))
@@ -61,7 +61,7 @@ class Node:
         (family,) = (
             each for each in self.feature.list_metrics() if each.name == f"crier_speaker_client_{name}"
         )
-        return {labels[0]: value for labels, value in family.samples()}
+        return {labels: value for labels, value in family.samples() if value}
 
 
 async def run_at_once(function, *arguments):
@@ -85,47 +85,53 @@ async def test_it_watches_what_the_node_announces_or_has_announced_and_with_bala
     assert {each.address for each in node.watched} == {VIPS["web"], VIPS["far"]}
 
 
-async def test_an_outage_of_two_ports_is_one_event_and_an_alert_until_a_reply(autojump_clock, node):
+async def test_the_metrics_have_each_port(autojump_clock, node):
     await node.run(3, {TCP: SERVED, UDP: SERVED})
-    await node.run(55, {TCP: DEAD, UDP: DEAD})
-    assert (node.events, node.list_states()) == ([], [("TCP", "failing"), ("UDP", "failing")])
-    await node.run(100, {TCP: DEAD, UDP: DEAD})
-    assert [(each.about.name, each.reason) for each in node.events] == [("dns", "ClientsFail")]
-    assert node.read_metric("outage") == {VIPS["dns"]: 1}
-    await node.run(1, {TCP: SERVED, UDP: SERVED})
-    assert node.read_metric("outage") == {}
+    await node.run(4, {TCP: REFUSED, UDP: SILENT})
+    await node.run(2)
+    assert node.list_states() == [("TCP", "failing"), ("UDP", "failing")]
+    tcp, udp = ((VIPS["dns"], protocol, "53") for protocol in ("TCP", "UDP"))
+    assert node.read_metric("attempts_total") == {tcp: 50, udp: 50}
+    assert node.read_metric("replies_total") == {tcp: 30, udp: 30}
+    assert node.read_metric("refusals_total") == {tcp: 20}
+    assert node.read_metric("failures_total") == {tcp: 20, udp: 20}
+    assert node.read_metric("reliable_udp_port") == {udp: 1}
+    node.set_services(replace(DNS, has_source_ranges=True))
     await node.run(62)
-    assert node.list_states() == []
+    assert (node.list_states(), node.read_metric("reliable_udp_port")) == ([], {})
+
+
+async def test_an_idle_port_has_series_and_a_range_shares_one(autojump_clock, node):
+    node.set_services(replace(DNS, ports=tuple(ServicePort("TCP", each) for each in (21, 5000, 5001, 5002))))
+    await node.run(2)
+    samples = next(node.feature.list_metrics()).samples()
+    assert [(labels[2], value) for labels, value in samples] == [("21", 0), ("range", 0)]
 
 
 async def test_the_last_attempt_fails_although_no_further_one_comes(autojump_clock, node):
-    await node.run(1, {TCP: DENIED, UDP: DENIED})
+    await node.run(1, {TCP: SILENT, UDP: SILENT})
     await node.run(3)
     assert node.feature.take_client_attempts() == {TCP: Tally(5, 5), UDP: Tally(5, 0)}
     assert node.feature.take_client_attempts() == {}
-    assert [*node.read_metric("attempts_total").values(), *node.read_metric("failures_total").values()] == [
-        10,
-        5,
-    ]
 
 
 async def test_udp_does_not_fail_if_a_plugin_may_hide_its_replies(autojump_clock, node):
     node.persistence.manager.may_miss_replies = True
     await node.run(3, {TCP: SERVED, UDP: SERVED})
-    await node.run(10, {TCP: DEAD, UDP: DEAD})
+    await node.run(10, {TCP: SILENT, UDP: SILENT})
     assert node.list_states() == [("TCP", "failing"), ("UDP", "served")]
 
 
 @pytest.mark.parametrize(
     ("fields", "counted", "state"),
     [
-        ({}, DENIED, "failing"),
-        ({"has_source_ranges": True}, DENIED, "unreplied"),
-        ({"has_source_ranges": True}, DENIED._replace(refusals=5), "failing"),
-        ({"ports": tuple(ServicePort("TCP", 50 + each) for each in range(9))}, DENIED, "unreplied"),
+        ({}, SILENT, "failing"),
+        ({"has_source_ranges": True}, SILENT, "unreplied"),
+        ({"has_source_ranges": True}, REFUSED, "failing"),
+        ({"ports": tuple(ServicePort("TCP", 50 + each) for each in range(9))}, SILENT, "unreplied"),
     ],
 )
-async def test_strangers_may_fail_at_source_ranges_and_in_a_range_of_ports(
+async def test_silence_is_no_failure_at_source_ranges_and_in_a_range_of_ports(
     autojump_clock, node, fields, counted, state
 ):
     node.set_services(replace(DNS, **fields))
@@ -136,14 +142,14 @@ async def test_strangers_may_fail_at_source_ranges_and_in_a_range_of_ports(
 async def test_a_new_service_on_the_same_port_has_no_history(autojump_clock, node):
     await node.run(3, {UDP: SERVED})
     node.set_services(replace(DNS, uid="new"))
-    await node.run(100, {UDP: DEAD})
-    assert (node.list_states(), node.events) == ([("UDP", "unreplied")], [])
+    await node.run(100, {UDP: SILENT})
+    assert node.list_states() == [("UDP", "unreplied")]
 
 
 async def test_the_series_are_bounded_and_end_with_their_vip(autojump_clock, node, monkeypatch):
-    monkeypatch.setattr(feature, "MAX_VIP_LABELS", 1)
+    monkeypatch.setattr(feature, "MAX_SERIES", 1)
     await node.run(2, {TCP: SERVED, Port(VIPS["web"], "TCP", 53): SERVED})
-    assert node.read_metric("attempts_total") == {VIPS["dns"]: 10, "other": 10}
+    assert node.read_metric("attempts_total") == {(VIPS["dns"], "TCP", "53"): 20, feature.OTHER_PORTS: 20}
     node.set_services(WEB)
     await node.run(2)
-    assert list(node.read_metric("attempts_total")) == ["other"]
+    assert list(node.read_metric("attempts_total")) == [feature.OTHER_PORTS]

@@ -22,8 +22,7 @@ from tests.speaker.features.persistence.programs import PORT, VIPS
 pytestmark = [pytest.mark.root, pytest.mark.parametrize("vip", VIPS)]
 MSS = [("MSS", 1460)]
 LAN = ("10.77.0.0/24", "fd77::/64")
-FIRST_CLIENT = {"attempts": 1, "replies": 1, "served_on_lan": 1}
-KNOWN_CLIENT = FIRST_CLIENT | {"known_attempts": 1, "known_replies": 1}
+SERVED = {"attempts": 1, "replies": 1, "served_on_lan": 1}
 
 
 def watch(lan, vip, node="a", protocol="TCP", subnets=LAN):
@@ -31,7 +30,7 @@ def watch(lan, vip, node="a", protocol="TCP", subnets=LAN):
     counters.watch([port], subnets)
 
     def read():
-        counted = counters.take_increases().get(port, Attempts())._replace(known_clients=b"")
+        counted = counters.take_increases().get(port, Attempts())
         return {name: count for name, count in counted._asdict().items() if count}
 
     return read
@@ -74,20 +73,8 @@ def test_a_connection_counts_once_also_if_a_plugin_hides_the_replies(lan, vip, s
     connection = lan.connect(vip, sees_server=sees_server)
     connection.send(data=b"request")
     connection.reply()
-    assert read() == FIRST_CLIENT
+    assert read() == SERVED
     assert lan["a"].program.were_replies_hidden() != sees_server
-
-
-def test_only_a_client_that_has_had_a_reply_is_known(lan, vip):
-    read = watch(lan, vip)
-    lan.connect(vip)
-    read()
-    lan.connect(vip)
-    assert read() == KNOWN_CLIENT
-    stranger = ip_to(vip) / TCP(sport=next(PORTS), dport=PORT, options=MSS)
-    stranger.src = "2001:db8::7" if ":" in vip else "198.51.100.7"
-    lan.send(stranger)
-    assert read() == {"attempts": 1}
 
 
 def test_a_client_outside_the_subnets_is_routed(lan, vip):
@@ -137,7 +124,7 @@ def test_a_repeated_syn_ack_is_a_stall_and_a_repeated_syn_a_failure(lan, vip):
     assert read() == {"attempts": 1, "replies": 1, "stalls_on_lan": 1}
     connection.send("S", offset=-1)
     connection.reply("SA")
-    assert read() == {"attempts": 1, "known_attempts": 1, "stalls_on_lan": 1}
+    assert read() == {"attempts": 1, "stalls_on_lan": 1}
 
 
 def test_a_scan_of_other_ports_and_the_tests_of_speakers_do_not_count(lan, vip):
@@ -165,9 +152,9 @@ def test_nothing_counts_while_the_previous_program_runs_too(lan, vip):
 def test_a_busy_udp_flow_counts_once_a_second(lan, vip):
     read, session = watch(lan, vip, protocol="UDP"), Session(lan, vip)
     session.run(1, replies=True)
-    assert read() == FIRST_CLIENT
+    assert read() == SERVED
     session.run(3, replies=True)
-    assert read() == dict.fromkeys(KNOWN_CLIENT, 3)
+    assert read() == dict.fromkeys(SERVED, 3)
     session.run(100, replies=True, pause=0)
     assert read()["attempts"] < 50
 
@@ -189,7 +176,7 @@ def test_a_server_that_replies_only_now_and_then_does_not_fail(lan, vip):
         read()
         session.run(6, replies=False)
         session.run(1, replies=True)
-    assert read() == KNOWN_CLIENT
+    assert read() == SERVED
 
 
 def test_a_session_that_keeps_sending_to_a_dead_service_fails_each_time(lan, vip):
@@ -199,7 +186,7 @@ def test_a_session_that_keeps_sending_to_a_dead_service_fails_each_time(lan, vip
         session.run(4, replies=False)
         read()
         session.run(5, replies=False)
-        assert read() == {"attempts": 5, "known_attempts": 5}
+        assert read() == {"attempts": 5}
 
 
 @pytest.mark.parametrize(("replies", "pause"), [(1, 2), (3, 25)], ids=["after a handshake", "keepalives"])

@@ -11,7 +11,6 @@
 #pragma once
 
 #include "flows.h"
-#include "hash.h"
 #include "peers.h"
 
 #define KEEPALIVE_PAUSE 9 /* seconds; a client that waits for a reply repeats its datagram sooner */
@@ -38,20 +37,10 @@ __noinline int count_for_port(const struct flow_key *flow, __u32 seen)
     if (!counts)
         return false;
 
-    __u8 hash = HASH(WORDS(flow->client));
-    __u32 *known = &counts->known_clients[hash / 32], bit = 1U << hash % 32;
-    if (seen & SEEN_ATTEMPT) {
+    if (seen & SEEN_ATTEMPT)
         __sync_fetch_and_add(&counts->attempts, 1);
-        if (*known & bit)
-            __sync_fetch_and_add(&counts->known_attempts, 1);
-    }
-    if (seen & SEEN_REPLY) {
+    if (seen & SEEN_REPLY)
         __sync_fetch_and_add(&counts->replies, 1);
-        if (*known & bit)
-            __sync_fetch_and_add(&counts->known_replies, 1);
-        else
-            __sync_fetch_and_or(known, bit);
-    }
     if (seen & SEEN_REFUSAL)
         __sync_fetch_and_add(&counts->refusals, 1);
     if (!(seen & (SEEN_SERVED | SEEN_STALL)))

@@ -270,14 +270,11 @@ struct counters {
 struct attempts {
     __u32 attempts;
     __u32 replies;
-    __u32 known_attempts; /* this and the next: only those of `known_clients` */
-    __u32 known_replies;
     __u32 refusals;
     __u32 served_on_lan;  /* for clients in `subnets` */
     __u32 served_routed;  /* for all others */
     __u32 stalls_on_lan;
     __u32 stalls_routed;
-    __u32 known_clients[8]; /* a Bloom filter of the addresses that have got a reply */
 };
 
 /* With --balance: what this node has given to another one.  Each CPU has its own. */
