@@ -79,12 +79,15 @@ def let_time_pass(node, seconds):
     node.change_flows("streams", lambda flow: flow._replace(expires=flow.expires - seconds))
 
 
-def test_a_node_that_has_counted_as_dead_does_not_win_a_flow_back_in_a_hiccup(cluster, vip):
+@pytest.mark.parametrize("balances", [False, True])
+def test_a_node_that_has_counted_as_dead_does_not_win_a_flow_back_in_a_hiccup(cluster, vip, balances):
     send = open_flow_and_lose_its_node(cluster, vip)
     tell_nodes(cluster, dead="c")
     assert [send(), send()] == ["a", "a"]
     let_time_pass(cluster["c"], 10)
     tell_nodes(cluster, silent="a")
+    if balances:
+        cluster["b"].set_shares({"c": 1})
     cluster.move("b")
     assert send() == "c"
     tell_nodes(cluster)

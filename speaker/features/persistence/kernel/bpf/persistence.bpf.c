@@ -166,7 +166,7 @@ static __always_inline bool serve_at_once(struct frame *frame, struct flow *flow
     bool is_asked = packet->ip.ttl == SIGNAL_ASK; /* if the kernel routes it on, it becomes TAKE */
     if ((may_be_signal(packet->ip.ttl) && !is_asked) || frame->settings->mode != MODE_ACTIVE)
         return false;
-    if (!follow_client(frame, flow))
+    if ((is_asked && is_long_idle(frame, flow)) || !follow_client(frame, flow))
         return false;
     if (is_asked)
         frame->counters->needed++;
@@ -223,7 +223,7 @@ SEC("tc") int crier_ingress(struct __sk_buff *skb)
         if (!sender)
             return DROP;
     }
-    if (sender && ttl == SIGNAL_CONFIRM)
+    if (sender && is_question(ttl))
         doubt_idle_flow(&frame, flow);
     int verdict = handle_answer(&frame, sender);
     if (verdict == UNHANDLED && decides && is_provisional(flow))

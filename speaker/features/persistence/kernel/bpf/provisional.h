@@ -13,14 +13,19 @@
 
 #include "search.h"
 
-/* Handles a question for a flow that this node has not seen for so long that the node may have counted as dead.  The flow
- * has then gone to another node.  If that node is silent now, the search has skipped it, and must not end here for good. */
+/* Returns true if this node has not seen a UDP flow for so long that the node may have counted as dead meanwhile. */
+static __always_inline bool is_long_idle(const struct frame *frame, const struct flow *flow)
+{
+    if (frame->packet.kind != KIND_DATAGRAM)
+        return false;
+    return (__s32)(find_expiry(frame, flow) - flow->expires) >= (__s32)frame->settings->connection_wait;
+}
+
+/* Handles a question for a flow that may have gone to another node.  If that node is silent now, the search has
+ * skipped it, and must not end here for good. */
 static __noinline void doubt_idle_flow(const struct frame *frame, struct flow *flow)
 {
-    if (!flow || flow->node || frame->packet.kind != KIND_DATAGRAM)
-        return;
-    __s32 idle_time = find_expiry(frame, flow) - flow->expires;
-    if (idle_time >= (__s32)frame->settings->connection_wait && has_silent_peer(frame->link->interface))
+    if (flow && !flow->node && is_long_idle(frame, flow) && has_silent_peer(frame->link->interface))
         set_flags(flow, FLOW_PROVISIONAL);
 }
 
