@@ -22,6 +22,7 @@ has 192.0.2.200 and is cordoned:
     statuses.py        writes the annotations
 
 Both checks miss a fault that hits only large packets, a few of many pods, or clients that never reach the new
-node or that the former one does not know.  A Service without TCP ports, or with source ranges, has only the
-probation.  With BGP, the nodes that get a cordoned node's traffic are not tested.
+node or that the former one does not know.  A Service without TCP ports, or with source ranges, is tested
+only by the other Services of its move.  With BGP, the nodes that get a cordoned node's traffic are not
+tested.
 """

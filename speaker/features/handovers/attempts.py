@@ -83,9 +83,7 @@ class AttemptSampler:
 
 
 def _has_worked(entry: conntrack.Entry) -> bool:
-    """Return whether this node has done its part for an attempt that has a conntrack entry."""
-    if entry.original.protocol == socket.IPPROTO_UDP:
-        return True  # the node has forwarded it, and no test can tell whether the pod would reply
+    """Return whether an attempt that has a conntrack entry has got its reply."""
     # Health checkers, and hosts whose address was forged, reset the connection when they get the SYN-ACK.
     # A reset from the server, in reply to the SYN, would have deleted the entry.
     has_seen_reply = bool(entry.status & conntrack.IPS_SEEN_REPLY)
@@ -103,7 +101,8 @@ def look_up_outcomes(flows: Collection[FlowTuple]) -> list[Attempt]:
             # Clients behind a router are judged apart from those on the LAN: a fault may hit only one kind.
             is_routed = hop is None or hop.gateway is not None
             kind = ClientKind(str(vip), PROTOCOL_NAMES[flow.protocol], flow.destination_port, is_routed)
-            attempts.append(Attempt(kind, str(client), entry is not None and _has_worked(entry)))
+            pod = entry.reply.source if entry and flow.protocol == socket.IPPROTO_UDP else b""
+            attempts.append(Attempt(kind, str(client), entry is not None and _has_worked(entry), pod))
     except (OSError, BadNetlink, struct.error):  # for example without the capability NET_ADMIN
         return []
     return attempts

@@ -169,7 +169,7 @@ class ClientWatch:
             self._plan, planned, former_owner, context.dataplane.availability, unix_time()
         ):
             return Tally()
-        if kind.protocol != "TCP":  # no test is needed: a datagram fails only if this node itself drops it
+        if kind.protocol != "TCP":  # no test is possible, so the former owner's conntrack decides
             return Tally(tries=1)
         if planned.service.has_source_ranges:  # these may block the SYNs, so the former owner tests itself
             return Tally(tries=1)

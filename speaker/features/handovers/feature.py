@@ -50,4 +50,5 @@ class Handovers(Feature):
         self._client_watch.wake()
 
     async def judge_move(self, service: str, node: str) -> Verdict:
-        return await judge_for_user(self._context, self._plan, service, node)
+        substitutes = self._reporter.handovers.list_substitutes(node, is_for_user=True)
+        return await judge_for_user(self._context, self._plan, service, node, substitutes)

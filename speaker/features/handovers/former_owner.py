@@ -5,8 +5,9 @@ the Service's ServiceL2Status, as in `TCP/443/198.51.100.7`.  But anybody can fo
 So the controller moves the VIP back only if this node has evidence of its own, of either kind:
 
 - Its conntrack shows that one of the clients got replies here.  A TCP connection counts only with a complete
-  handshake, which nobody can forge for another host.  The entries can vanish with their pod, so this node
-  also remembers a sample from the time of the move.
+  handshake, which nobody can forge for another host.  A UDP client must have got replies in nearly all its
+  flows, so that one-way traffic does not count.  The entries can vanish with their pod, so this node also
+  remembers a sample from the time of the move.
 - The new owner fails the test of a move on a reported port.
 
 With loadBalancerSourceRanges, the new owner cannot test through this node whether the pods are to blame, and
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 import math
 import struct
+from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -46,6 +48,7 @@ POLL_INTERVAL: Final = 0.2
 PAUSE_FACTOR: Final = 10
 """The pause after a scan of conntrack, which is large, is at least this many times as long as the scan."""
 MAX_CONCURRENT_ANSWERS: Final = 20
+MIN_REPLIES_PER_LOSS: Final = 9
 SAMPLED_ENTRIES: Final = 10_000
 """Number of conntrack entries that are searched for clients at a move."""
 
@@ -184,14 +187,17 @@ def _list_reported_ports(status: ServiceL2Status, planned: PlannedService) -> li
 
 
 def find_served(vips: Collection[str], clients: Collection[str] | None) -> dict[str, set[str]]:
-    """Return for each VIP those of the clients that have a flow with a reply; for None, a sample.  Blocks."""
-    served: dict[str, set[str]] = {vip: set() for vip in vips}
+    """Return for each VIP those of the clients that this node has served; for None, a sample.  Blocks."""
+    answered, unanswered = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
     with suppress(OSError, BadNetlink, struct.error):  # for example without the capability NET_ADMIN
         for vip, entry in read_entries(vips, SAMPLED_ENTRIES if clients is None else None):
-            flow = entry.original
-            if is_answered(entry):
-                source = str(ip_address(flow.source))
-                client = describe_client(PROTOCOL_NAMES[flow.protocol], flow.destination_port, source)
+            flow, protocol = entry.original, PROTOCOL_NAMES[entry.original.protocol]
+            if is_answered(entry) or protocol == "UDP":
+                client = describe_client(protocol, flow.destination_port, str(ip_address(flow.source)))
                 if clients is None or client in clients:
-                    served[vip].add(client)
+                    (answered if is_answered(entry) else unanswered)[vip, client] += 1
+    served: dict[str, set[str]] = {vip: set() for vip in vips}
+    for (vip, client), count in answered.items():
+        if count >= MIN_REPLIES_PER_LOSS * unanswered[vip, client]:
+            served[vip].add(client)
     return served

@@ -11,6 +11,9 @@ Attempts count only between two such tests, and are compared with the worse of t
 closes a port is not blamed on the node.  Clients are reported if their kind fails clearly more often than the
 tests, and than clients do anyway.
 
+No test can judge a UDP port, and a server may ignore datagrams.  So a datagram has failed only if its pod has
+not replied to anybody through this node, and such failures must last for some rounds.
+
 Anybody can forge attempts.  So the controller moves the VIP back only if the former owner confirms the
 report (`former_owner.py`).  It then keeps the VIP away from this node for a time.
 """
@@ -38,6 +41,8 @@ FORMER_OWNER_TOLERANCE: Final = 4.0
 """The same for the former owner's failures.  With a broken pod, clients get many chances to be unlucky."""
 ATTEMPTS_TO_CLEAR: Final = 10
 """Number of attempts after which a kind with no more than the usual failures is no longer suspect."""
+MIN_UDP_ROUNDS: Final = 3
+"""Number of rounds with failures, after the first, in which each pod has the time to reply to somebody."""
 MAX_KINDS: Final = 64
 MAX_CLIENTS: Final = 256
 """Limits for the suspect kinds of one Service, and for the remembered clients of one kind."""
@@ -58,6 +63,8 @@ class Attempt(NamedTuple):
     kind: ClientKind
     client: str
     is_answered: bool
+    pod: bytes = b""
+    """For UDP: the packed address to which this node has forwarded the datagram."""
 
 
 def describe_client(protocol: str, port: int, address: str) -> str:
@@ -142,10 +149,19 @@ class Probation:
     """The nodes that have had the VIP lately, the last one first.  It may be faulty, too."""
     until: float
     _suspicions: dict[ClientKind, _Suspicion] = field(default_factory=dict)
+    _replying_pods: set[tuple[int, bytes]] = field(default_factory=set)
+    """Each UDP port and pod that has replied through this node."""
 
     def note_attempts(self, attempts: Collection[Attempt]) -> None:
         """Record the attempts of one round.  They must have begun after the last test."""
-        for kind, client, is_answered in sorted(attempts, key=lambda each: each.is_answered):
+        for kind, _, is_answered, pod in attempts:
+            if is_answered and pod and (kind.port, pod) not in self._replying_pods:
+                self._replying_pods.add((kind.port, pod))
+                for is_routed in (False, True):  # the failures so far may be this pod's
+                    self._suspicions.pop(kind._replace(is_routed=is_routed), None)
+        for kind, client, is_answered, pod in sorted(attempts, key=lambda each: each.is_answered):
+            if not is_answered and (kind.port, pod) in self._replying_pods:
+                continue
             if not is_answered and (kind in self._suspicions or len(self._suspicions) < MAX_KINDS):
                 self._suspicions.setdefault(kind, _Suspicion()).failures_by_client[client] += 1
             if suspicion := self._suspicions.get(kind):
@@ -172,6 +188,7 @@ class Probation:
         ranked = sorted(
             (rank, describe_client(kind.protocol, kind.port, client))
             for kind, suspicion in self._suspicions.items()
+            if kind.protocol != "UDP" or suspicion.tests.tries >= MIN_UDP_ROUNDS
             for rank, client in enumerate(suspicion.list_harmed_clients())
         )
         return tuple(sorted({client for _, client in ranked[:MAX_LISTED]}))

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from crier.inspect.move_tests import Verdict
 from crier.kube.model.node import Node, list_addresses
 from crier.kube.model.states import (
     FAILED_TARGETS_ANNOTATION,
@@ -66,7 +67,7 @@ class HandoverReporter:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._handovers = SafeHandovers(
+        self.handovers = SafeHandovers(
             context.settings.node_name,
             planned_moves=context.settings.planned_moves,
             list_doubts=context.dataplane.list_doubts,
@@ -82,18 +83,18 @@ class HandoverReporter:
 
     def handle_plan(self, plan: L2Plan, nodes: Mapping[str, Node], changes: Iterable[ServiceChange]) -> None:
         self.wake()  # if the last VIP no longer waits, its report must be removed
-        self._handovers.update_plan(plan, nodes, changes)
+        self.handovers.update_plan(plan, nodes, changes)
         self.wake()
 
     def wake(self) -> None:
-        if self._handovers.services_to_move:
+        if self.handovers.services_to_move:
             self._short_intervals_left = MAX_SHORT_INTERVALS
             self._wakeup.set()
 
     async def run(self) -> None:
         """Test and report until cancelled.  The first round removes an earlier speaker's reports."""
         while True:
-            min_round_time = ROUND_TIME_PER_SERVICE * len(self._handovers.services_to_move)
+            min_round_time = ROUND_TIME_PER_SERVICE * len(self.handovers.services_to_move)
             next_round_at = trio.current_time() + min_round_time
             review = self._review()
             if review.to_test:
@@ -105,9 +106,9 @@ class HandoverReporter:
 
     def _find_pause(self, *, is_done: bool) -> float:
         """Return the seconds until the next round.  `is_done`: all ServiceL2Statuses are correct."""
-        if is_done and not self._handovers.services_to_move:
+        if is_done and not self.handovers.services_to_move:
             return math.inf
-        pause = min(REVIEW_INTERVAL, self._handovers.next_test_at - unix_time())
+        pause = min(REVIEW_INTERVAL, self.handovers.next_test_at - unix_time())
         if (until_scan := self._next_scan_at - trio.current_time()) > 0:
             pause = min(pause, until_scan)
         if not is_done and self._short_intervals_left:
@@ -118,8 +119,8 @@ class HandoverReporter:
     def _review(self) -> Review:
         """Choose each waiting VIP's target, and learn which are `passed`, `failed` or still `to_test`."""
         context = self._context
-        peers = context.find_persistent_peers() if self._handovers.services_to_move else frozenset()
-        review = self._handovers.review(
+        peers = context.find_persistent_peers() if self.handovers.services_to_move else frozenset()
+        review = self.handovers.review(
             context.announced_in_layer2, context.dataplane.availability, peers, unix_time()
         )
         if review.successors != self._successors:
@@ -128,18 +129,31 @@ class HandoverReporter:
         return review
 
     async def _test(self, handovers: Iterable[Handover]) -> None:
+        untested: dict[str, list[Handover]] = {}
+
         async def test(handover: Handover) -> None:
             # The plan may have changed since the review.  The next review drops such a handover.
-            plan = self._handovers.plan
+            plan = self.handovers.plan
             services = [each for each in map(plan.services.get, handover.services) if each and each.vips]
             ports = choose_ports(services, target_tests.MAX_PORTS)
             verdict = await target_tests.judge_target(self._context, ports, handover.target)
-            if services:
-                self._handovers.note_test(handover, unix_time(), verdict)
+            if verdict is not Verdict.UNTESTED:
+                self.handovers.note_test(handover, unix_time(), verdict)
+            elif services:
+                untested.setdefault(handover.target, []).append(handover)
+
+        async def test_substitutes(target: str) -> None:
+            substitutes = self.handovers.list_substitutes(target)
+            verdict = await target_tests.judge_by_substitutes(self._context, substitutes, target)
+            for handover in untested[target]:
+                self.handovers.note_test(handover, unix_time(), verdict)
 
         async with trio.open_nursery() as nursery:
             for handover in handovers:
                 nursery.start_soon(test, handover)
+        async with trio.open_nursery() as nursery:
+            for target in untested:
+                nursery.start_soon(test_substitutes, target)
 
     async def _make_reports(self, review: Review) -> dict[str, HandoverReport]:
         """Return the report for each Service whose handover is safe, or whose targets fail their tests."""
@@ -162,7 +176,7 @@ class HandoverReporter:
         self._idle_times = {each: self._idle_times[each] for each in handovers if each in self._idle_times}
         if not handovers:
             self._idle_vips.forget()
-            self._handovers.update_idle_times((), unix_time())
+            self.handovers.update_idle_times((), unix_time())
         elif started_at >= self._next_scan_at:
             vips = {address for each in handovers for address in each.addresses}
             idle = await trio.to_thread.run_sync(self._idle_vips.find_idle, vips, abandon_on_cancel=True)
@@ -174,7 +188,7 @@ class HandoverReporter:
             if idle and not self._idle_vips.has_seen_dnat and not await kube_proxy_mode(own_addresses):
                 idle = set()
             found = (each for each in handovers if idle.issuperset(each.addresses))
-            self._idle_times = self._handovers.update_idle_times(found, unix_time())
+            self._idle_times = self.handovers.update_idle_times(found, unix_time())
             pause = max(REVIEW_INTERVAL, SCAN_PAUSE_FACTOR * (trio.current_time() - started_at))
             self._next_scan_at = started_at + pause
 

@@ -10,6 +10,8 @@ The target must have done no worse than this node in a test.  And the move must 
   only on a new report.  `update_idle_times` renews the report's time, less often as the idle period gets
   longer.
 
+A group without a test of its own is judged by its *substitutes*, the other Services of the same move.
+
 On a node that is going, every VIP also gets a *successor*, which takes it if the speaker stops.  Services
 that share an address form a *group*, and move together.
 """
@@ -19,6 +21,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
@@ -40,6 +43,7 @@ from crier.inspect.move_tests import MAX_TESTED_NODES, Verdict
 from crier.kube.model.node import Node
 from crier.kube.model.timestamps import format_time
 from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
+from speaker.controlplane.node_tests.ports import is_testable
 from speaker.ipc.availability import Availability
 
 RENEWAL_SHARE: Final = 0.25
@@ -178,6 +182,8 @@ class SafeHandovers:
         self._placed_here: set[str] = set()
         self._evicted: set[str] = set()
         """Those of them whose last ready pod on this node has gone since the cordon."""
+        self._departed: dict[str, None] = {}
+        """The Services that have moved from here to another node, the last one last."""
         self._shared = SharedAddresses()
         """The addresses of the Services that are placed here."""
         self._results: dict[Handover, _TestResult] = {}
@@ -191,6 +197,10 @@ class SafeHandovers:
         for key, before, after in changes:
             touched.update(self._shared.addresses(key))
             self.services_to_move.discard(key)
+            if after is None or after.placed_on == self._node:
+                self._departed.pop(key, None)
+            elif key in self._placed_here:
+                self._departed[key] = None
             # `placed_on` is the controller's choice.  It is empty while the speakers elect the owner as
             # MetalLB does, and then they would ignore a move.
             if after is not None and after.placed_on == self._node:
@@ -297,8 +307,29 @@ class SafeHandovers:
                 vip_counts[successor] += len(group.addresses)  # so that the next group takes another node
                 if self._needs_successors:
                     review.successors.update(dict.fromkeys(group.addresses, successor))
-        review.to_test.sort(key=lambda each: self._results[each].next_at)
+        review.to_test.sort(key=lambda each: (self._results[each].next_at, not self._has_own_test(each)))
         return review
+
+    def _has_own_test(self, handover: Handover) -> bool:
+        return any(is_testable(self.plan.services[key].service) for key in handover.services)
+
+    def list_substitutes(self, target: str, *, is_for_user: bool = False) -> list[PlannedService]:
+        """Return the Services that should work through a target, first those that have failed there.
+
+        A cordon, a drain and a rebalance move one VIP after the other, so those that have left count, too.
+        """
+        failed = (each for each, result in self._results.items() if each.target == target and result.failures)
+        keys = chain(
+            (key for each in failed for key in each.services),
+            reversed(self._departed) if is_for_user or self._node in self.plan.cordoned else (),
+            sorted(self._placed_here if is_for_user else self.services_to_move),
+        )
+        return [
+            planned
+            for planned in filter(None, map(self.plan.services.get, dict.fromkeys(keys)))
+            if planned.vips
+            if not planned.service.has_local_policy or target in find_ready_nodes(planned.slices)
+        ]
 
     def _list_facts(self, group: _WaitingGroup) -> ClusterFacts:
         def can_take(node: str) -> bool:

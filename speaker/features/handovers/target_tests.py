@@ -1,7 +1,7 @@
 """Judges whether a VIP would work as well on another node, the *target*, as on this one.
 
 Test SYNs go through the target, and the ports on which one fails are then tried through this node.  The
-target must do as well on each port.  Only the Services that would move get SYNs.
+target must do as well on each port.
 
     SYNs accepted through this node    through the target    verdict
     36 of 36                           36 of 36              passed
@@ -10,19 +10,22 @@ target must do as well on each port.  Only the Services that would move get SYNs
     25 of 36                           23 of 36              passed: one of three pods is broken
     0 of 36                            0 of 36               untested
 
+If that leaves the target untested, as for UDP, it must pass the test of the other Services of the move.
+
 A broken way to other nodes can look like a NetworkPolicy.  So an excuse counts only for Crier's own moves,
 if no other target passes, and never for a target that uses only its own pods: nothing shows that it works.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 import trio
 
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.move_tests import Tally, Verdict
+from crier.ops.clock import unix_time
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.controlplane.node_tests.compare import count_pods, is_worse
@@ -35,22 +38,28 @@ TOLERANCE: Final = 1.5
 """Standard deviations by which a target may seem worse.  This is low, because a failed test is repeated."""
 MAX_PORTS: Final = 32
 """Largest number of pairs of address and port in one test."""
+MAX_SUBSTITUTE_PORTS: Final = 8
 FAILURES_TO_CONFIRM: Final = 3
 """Number of tests in a row that a node must fail.  One can fail by a lost packet."""
 VERDICT_TIMEOUT: Final = 4.0
 """Seconds within which a command must get its response.  Only tests with many failures take longer."""
 
 
-async def judge_for_user(context: Context, plan: L2Plan, key: str, node: str) -> Verdict:
+async def judge_for_user(
+    context: Context, plan: L2Plan, key: str, node: str, substitutes: Sequence[PlannedService]
+) -> Verdict:
     """Judge a move of a Service and those that share its addresses."""
     addresses = plan.services[key].addresses if key in plan.services else ()
     sharers = {sharer for address in addresses for vip in plan.find_vips(address) for sharer in vip.services}
     services = [plan.services[each] for each in sorted(sharers) if plan.services[each].vips]
-    verdict = Verdict.FAILED
     with trio.move_on_after(VERDICT_TIMEOUT):
         verdict = await judge_until_confirmed(context, choose_ports(services, MAX_PORTS), node)
-    is_complete = all(is_testable(each.service) for each in services)
-    return verdict if is_complete or verdict is Verdict.FAILED else Verdict.UNTESTED
+        if services and verdict is Verdict.UNTESTED:
+            by_others = await judge_by_substitutes(context, substitutes, node, judge_until_confirmed)
+            return Verdict.FAILED if by_others is Verdict.FAILED else Verdict.UNTESTED
+        is_complete = all(is_testable(each.service) for each in services)
+        return verdict if is_complete or verdict is Verdict.FAILED else Verdict.UNTESTED
+    return Verdict.FAILED
 
 
 async def judge_until_confirmed(
@@ -93,3 +102,16 @@ async def judge_target(context: Context, ports: Mapping[TcpPort, PlannedService]
     if verdicts:
         return Verdict.FAILED if Verdict.FAILED in verdicts else Verdict.EXCUSED
     return Verdict.PASSED if any(each.accepted for each in results) else Verdict.UNTESTED
+
+
+async def judge_by_substitutes(
+    context: Context,
+    substitutes: Sequence[PlannedService],
+    node: str,
+    judge: Callable[[Context, Mapping[TcpPort, PlannedService], str], Awaitable[Verdict]] = judge_target,
+) -> Verdict:
+    """Judge a node by other Services.  It has also failed if a move of one of them to it was undone."""
+    now = unix_time()
+    if any(node in each.service.list_avoided_nodes(now) for each in substitutes):
+        return Verdict.FAILED
+    return await judge(context, choose_ports(substitutes, MAX_SUBSTITUTE_PORTS), node)

@@ -15,7 +15,7 @@ import pytest
 from crier.inspect.move_tests import Tally
 from crier.kube.model.states import MAX_LISTED
 from crier.net import conntrack
-from speaker.features.handovers import attempts
+from speaker.features.handovers import attempts, former_owner
 from speaker.features.handovers.former_owner import find_served
 from speaker.features.handovers.probation import Attempt, ClientKind, NodeChange, Probation, RecentOwners
 
@@ -70,13 +70,12 @@ def test_a_pod_that_has_recovered_hides_no_fault_of_the_node() -> None:
     [
         pytest.param(socket.IPPROTO_TCP, conntrack.IPS_SEEN_REPLY, 2, False, id="the SYN-ACK is lost"),
         pytest.param(socket.IPPROTO_TCP, conntrack.IPS_SEEN_REPLY, 8, True, id="the client resets"),
-        pytest.param(socket.IPPROTO_UDP, 0, 0, True, id="the pod is silent"),
+        pytest.param(socket.IPPROTO_UDP, 0, 0, False, id="the pod is silent"),
+        pytest.param(socket.IPPROTO_UDP, conntrack.IPS_SEEN_REPLY, 0, True, id="the pod replies"),
         pytest.param(socket.IPPROTO_UDP, None, 0, False, id="the node drops it"),
     ],
 )
-def test_an_attempt_fails_only_if_the_node_may_be_the_cause(
-    monkeypatch, protocol, status, tcp_state, has_worked
-) -> None:
+def test_an_attempt_fails_without_a_reply(monkeypatch, protocol, status, tcp_state, has_worked) -> None:
     flow = conntrack.FlowTuple(ip_address(CLIENT).packed, ip_address(VIP).packed, protocol, 40000, 80)
     entry = None if status is None else conntrack.Entry(flow, flow, 1, status, 9, tcp_state, b"", b"")
     monkeypatch.setattr(conntrack, "find", lambda _: entry)
@@ -133,3 +132,31 @@ def test_the_former_owner_confirms_only_clients_that_got_its_replies(
         == find_served({VIP}, None)
         == {VIP: {client} if is_served else set()}
     )
+
+
+@pytest.mark.parametrize(("replied", "silent", "is_served"), [(9, 1, True), (1, 1, False)])
+def test_a_udp_client_counts_only_if_nearly_all_its_flows_got_replies(
+    monkeypatch, replied, silent, is_served
+):
+    flow = conntrack.FlowTuple(ip_address(CLIENT).packed, ip_address(VIP).packed, socket.IPPROTO_UDP, 1, 53)
+    statuses = [conntrack.IPS_SEEN_REPLY] * replied + [0] * silent
+    entries = [(VIP, conntrack.Entry(flow, flow, 1, status, 9, 0, b"", b"")) for status in statuses]
+    monkeypatch.setattr(former_owner, "read_entries", lambda *_: entries)
+    assert bool(find_served({VIP}, None)[VIP]) == is_served
+
+
+def datagram(pod: bytes, *, is_answered: bool = False) -> Attempt:
+    return Attempt(ClientKind(VIP, "UDP", 53, is_routed=True), CLIENT, is_answered, pod)
+
+
+def test_a_udp_client_is_reported_if_some_pods_stay_silent_through_this_node() -> None:
+    found = [datagram(b"local", is_answered=True), datagram(b"far"), datagram(b"farther")] * 9
+    assert run(*[found] * 3, tests=[Tally(1)]) == ()
+    assert run(*[found] * 4, tests=[Tally(1)]) == (f"UDP/53/{CLIENT}",)
+
+
+def test_datagrams_that_a_replying_pod_ignores_are_no_failures_even_with_a_real_clients_address() -> None:
+    forged = [datagram(b"one"), datagram(b"two")] * 50
+    replies = [[*forged, datagram(pod, is_answered=True)] for pod in (b"one", b"two")]
+    story = [forged, forged, replies[0], forged, forged, replies[1], *[forged] * 9]
+    assert not any(run(*story[:end], tests=[Tally(1)]) for end in range(len(story)))

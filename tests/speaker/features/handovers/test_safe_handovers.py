@@ -21,10 +21,13 @@ from crier.election.move_causes import MoveCause
 from crier.election.ranking import Doubt, Reason
 from crier.inspect.move_tests import Verdict
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION, NODE_ANNOTATION
+from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided
 from crier.kube.model.service import ServicePort
+from crier.ops.clock import unix_time
 from speaker.controlplane.l2.plan import plan
 from speaker.controlplane.node_tests.ports import choose_ports
-from speaker.features.handovers import target_tests
+from speaker.features.handovers import reporter, target_tests
+from speaker.features.handovers.reporter import HandoverReporter
 from speaker.features.handovers.safe_handovers import (
     FAILURES_TO_REPORT,
     RETEST_INTERVAL,
@@ -422,7 +425,96 @@ async def test_a_command_gets_a_pass_only_for_what_was_tested(a: NodeA, fields, 
         return [replace_field(each, sent=24, accepted=12 if is_broken else 24) for each in syns]
 
     context = MagicMock(send_test_syns=send, connect_half_open=AsyncMock(return_value=[]))
-    assert await target_tests.judge_for_user(context, a.handovers.plan, WEB, "b") is verdict
+    assert await target_tests.judge_for_user(context, a.handovers.plan, WEB, "b", []) is verdict
     assert (
-        await target_tests.judge_for_user(context, a.handovers.plan, "default/gone", "b") is Verdict.UNTESTED
+        await target_tests.judge_for_user(context, a.handovers.plan, "default/gone", "b", [])
+        is Verdict.UNTESTED
     )
+
+
+class Untested:
+    """Node a with the UDP Service `web`.  Test SYNs for `broken` VIPs fail through b."""
+
+    def __init__(self, *broken: str) -> None:
+        self.a, self.broken = NodeA(), broken
+        self.a.put_service(ready="d", tcp_ports=())
+        context = MagicMock(send_test_syns=self._send, connect_half_open=AsyncMock(return_value=[]))
+        self.context, self.reporter = context, HandoverReporter(context)
+        self.reporter.handovers = self.a.handovers
+
+    async def _send(self, syns, _, **__):
+        fails = {each: each.node == "b" and each.address in self.broken for each in syns}
+        return [replace_field(each, sent=24, accepted=0 if fails[each] else 24) for each in syns]
+
+    def move(self, name: str, to: str) -> None:
+        made = self.a.view.services[f"default/{name}"]
+        moved = replace(service(name, made.ingress_ips[0], placed_on=to), tcp_ports=made.tcp_ports)
+        self.a.change(services={**self.a.view.services, moved.key: moved})
+
+    async def list_offers(self) -> set[str]:
+        """Return each target that is offered for `web` within ten seconds."""
+        offered = set()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(reporter, "unix_time", lambda: self.a.now)
+            for _ in range(100):
+                await self.reporter._test(self.a.review().to_test[: reporter.BATCH_SIZE])
+                offered |= {each.target for each in self.a.review().passed if each.services == (WEB,)}
+                self.a.now += 0.1
+        return offered
+
+    async def ask(self, target: str) -> Verdict:
+        substitutes = self.a.handovers.list_substitutes(target, is_for_user=True)
+        return await target_tests.judge_for_user(
+            self.context, self.a.handovers.plan, WEB, target, substitutes
+        )
+
+
+MAIL = "10.20.30.2"
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+@pytest.mark.parametrize(("reachable", "offers"), [("abc", {"c"}), ("ab", set())])
+async def test_an_untested_vip_avoids_a_node_that_fails_for_another_service(has_left, reachable, offers):
+    node = Untested(MAIL)
+    node.a.reachable = reachable
+    node.a.put_service("mail", MAIL, ready="d")
+    node.a.cordon()
+    if has_left:
+        node.move("mail", "c")
+    assert await node.list_offers() == offers
+    node.broken = ()
+    node.a.reachable = "ab"
+    await node.list_offers()
+    assert await node.list_offers() == {"b"}
+
+
+async def test_a_failure_counts_for_an_untested_vip_also_among_many_services() -> None:
+    node = Untested("10.20.30.40")
+    node.a.reachable = "ab"
+    for number in range(10, 41):
+        node.a.put_service(f"x{number}", f"10.20.30.{number}", ready="d")
+    node.a.cordon()
+    assert await node.list_offers() == set()
+
+
+async def test_a_local_service_is_no_substitute_on_a_node_without_its_pods() -> None:
+    node = Untested(MAIL)
+    node.a.reachable = "abc"
+    node.a.put_service("mail", MAIL, ready="ac", local=True)
+    assert await node.ask("b") is Verdict.UNTESTED
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+async def test_a_command_does_not_move_an_untested_vip_to_such_a_node(has_left) -> None:
+    node = Untested(MAIL)
+    node.a.put_service("mail", MAIL, ready="d")
+    if has_left:
+        node.move("mail", "c")
+    assert [await node.ask(each) for each in "bc"] == [Verdict.FAILED, Verdict.UNTESTED]
+
+
+async def test_an_undone_move_of_one_udp_service_keeps_the_next_off_that_node() -> None:
+    node = Untested()
+    avoided = {AVOIDED_NODES_ANNOTATION: format_avoided([AvoidedNode("b", unix_time() + 600, 1)])}
+    node.a.put_service("mail", MAIL, ready="d", tcp_ports=(), annotations=avoided | {NODE_ANNOTATION: "a"})
+    assert [await node.ask(each) for each in "bc"] == [Verdict.FAILED, Verdict.UNTESTED]
