@@ -266,6 +266,19 @@ async def test_an_address_of_another_host_and_a_wrong_key() -> None:
         assert lab.holders() == ["node-1"]
 
 
+async def test_another_program_on_the_machine_of_a_speaker_keeps_its_address() -> None:
+    """keepalived has the VIP on node-1, so its replies have the MAC address of a speaker."""
+    async with machines() as lab:
+        netns.ip(lab.host("node-1").netns, f"addr add {VIP4}/32 dev eth0")
+        lab.speakers.start("node-1")
+        await lab.until_candidates(1)
+        lab.speakers.start("node-2")
+        await lab.until(lambda: "another program on" in lab.log("node-2"), "it finds the address in use")
+        assert "took_over" not in lab.log("node-2")
+        netns.ip(lab.host("node-1").netns, f"addr del {VIP4}/32 dev eth0")
+        await lab.until_held("node-1", "node-2")
+
+
 async def test_each_vip_is_announced_on_the_interface_of_its_subnet() -> None:
     """eth1 is a second interface in the first LAN, and eth2 is in another LAN."""
     async with machines() as lab:

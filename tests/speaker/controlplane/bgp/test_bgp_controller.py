@@ -10,12 +10,14 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import AsyncIterator
+from ipaddress import ip_address
 from itertools import groupby
 from typing import Any
 
 import pytest
 import trio
 
+from bgp_lite.host.addresses import AddressSeen
 from crier.kube import resources
 from crier.kube.model.annotations import DRAIN_ANNOTATION
 from crier.kube.model.bgppeer import DEFAULT_HOLD_TIME
@@ -209,6 +211,20 @@ async def test_a_new_controlplane_ends_no_bfd_session_before_it_knows_the_peers(
         await until(lambda: speaker.dataplane.desired_states)
         assert speaker.dataplane.desired_state.bfd == (BfdPeer(HERE, receive=50),)
         assert speaker.dataplane.addresses == ("10.20.30.2",)
+
+
+async def test_bfd_with_an_internal_peer_follows_the_addresses_of_the_node(cluster, monkeypatch) -> None:
+    own = []
+    monkeypatch.setattr("bgp_lite.host.addresses.addresses", lambda: list(own))
+    await cluster.make(resources.BFD_PROFILES, "fast", SPACE, spec={})
+    spec = peer_spec(bfdProfile="fast", myASN=64500, peerASN=64500)
+    await cluster.make(resources.BGP_PEERS, "router", SPACE, spec=spec)
+    async with running(cluster) as speaker:
+        await until(lambda: speaker.dataplane.desired_states)
+        assert speaker.dataplane.desired_state.bfd == (BfdPeer(HERE, multihop=True),)
+        own.append(AddressSeen(1, ip_address(HERE).packed, flags=0, prefix=8))
+        await speaker.dataplane.send(NodeAddresses(()))
+        await until(lambda: speaker.dataplane.desired_state.bfd == (BfdPeer(HERE),))
 
 
 async def test_an_unreachable_peer_has_its_reason_in_status(cluster: Cluster) -> None:
