@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final, TypeVar
+from urllib.parse import urlsplit
 
 import trio
 
@@ -55,8 +57,18 @@ def require_kinds(cluster: ClusterState, *plurals: str) -> None:
 
 
 def read_address(argument: str | None) -> Address | None:
-    """Return the address that an argument names, or None.  -n may have put a namespace before it."""
-    return next(iter(parse_valid_addresses([(argument or "").rpartition("/")[2]])), None)
+    """Return the address that an argument names, also with a port or in a URL, or None.
+
+    -n may have put a namespace before it.
+    """
+    _, is_url, after_scheme = (text := argument or "").partition("://")
+    host = after_scheme.partition("/")[0] if is_url else text.rpartition("/")[2]
+    candidates = [host]
+    with suppress(ValueError):
+        parts = urlsplit(f"//{host}")
+        if parts.port is not None or host.startswith("["):
+            candidates.append(parts.hostname or "")
+    return next(iter(parse_valid_addresses(candidates)), None)
 
 
 def find_services_at(cluster: ClusterState, address: Address) -> list[str]:
