@@ -22,7 +22,7 @@ from crier.inspect.cluster import ClusterState
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.policy.taken_addresses import merge_unexpired_taken, taken_expires_at
 from crier_cli.common import tables
-from crier_cli.common.allocation import OF_ALLOCATION, RangeLine, list_ranges, load_table
+from crier_cli.common.allocation import OF_ALLOCATION, RangeLine, count_free, list_ranges, load_table
 from crier_cli.common.cluster import (
     read_address,
     read_cluster_best_effort,
@@ -115,8 +115,10 @@ async def show(command: Command) -> Exit:
         name = owner.name
     lines = pool_lines(cluster) if name is None else (_find_pool(cluster, name),)
     # Only all objects together show that an address is free.  Otherwise the controller's counts remain.
-    pools = [line if cluster.failed_kinds else _count_free(line, table) for line in lines]
-    ranges = tuple(list_ranges(table, name, address)) if name and not cluster.failed_kinds else ()
+    pools = [line if cluster.failed_kinds else _count_free(line, table, cluster.read_at) for line in lines]
+    ranges = (
+        tuple(list_ranges(table, name, cluster.read_at, address)) if name and not cluster.failed_kinds else ()
+    )
     taken = [line for line in _list_taken(cluster) if name in (None, line.pool)]
     of_nodes = tuple(line for line in _list_node_addresses(cluster) if name in (None, line.pool))
     addresses = [each for each in _list_addresses(cluster, table) if name in (None, each.pool)]
@@ -134,11 +136,11 @@ def _list_addresses(cluster: ClusterState, table: AllocationTable) -> Iterator[A
         yield Address(str(ip), pool.name if pool else "", tuple(keys))
 
 
-def _count_free(line: PoolLine, table: AllocationTable) -> PoolLine:
+def _count_free(line: PoolLine, table: AllocationTable, now: float) -> PoolLine:
     """Return the line without the reserved and skipped addresses, which the pool's status counts as free."""
     free = Counter[str]()
     for each in table.ranges_of(line.name):
-        free[f"IPv{each.version}"] += each.count_free() if each.risk is Risk.NONE else 0
+        free[f"IPv{each.version}"] += count_free(table, each, now) if each.risk is Risk.NONE else 0
     # The status of a pool with DHCP counts the leases that it may still request.
     families = tuple(
         each

@@ -5,7 +5,7 @@ Which addresses may be used at all is decided in `crier/policy/`.
     reconcile.py        `Allocator`: runs one pass over the changed Services, in three stages
     existing.py         stage 1: which Services keep their addresses
     allocate.py         stage 2: gives new addresses; `choose.py` picks them
-    refusal.py          whether a Service may have an address; `exhaustion.py` says why pools have none
+    refusal.py          whether a Service may have an address, as a code; `explain/` writes the text
     status_write.py     stage 3: what to write into each Service
     review.py           the result of these stages for one Service
     state.py            what the stages remember from pass to pass
@@ -16,6 +16,8 @@ Which addresses may be used at all is decided in `crier/policy/`.
     address_range.py    finds the lowest free address of a pool
     avoided.py          addresses that other hosts use; `node_addresses.py` finds those of nodes
     former.py           reserves an address for the Service that lost it; `former_lease.py` stores that
+    reservations.py     the kinds of reservations, and their index
+    restore.py          gives a Service from a backup the addresses of its restored status
     dhcp.py             finds a Service's lease in a pool that gets its addresses by DHCP
     renumber.py         moves an address along when the LAN changes the addresses of its pool
     trials.py           replaces a new address if another host replies to its ARP probe

@@ -6,13 +6,23 @@ free.  Here an address is a number, because a range can be a whole IPv6 /64.
 
 from __future__ import annotations
 
+import bisect
 import heapq
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address, IPv6Address
+from typing import NamedTuple
 
 from allocator.addresses.avoided import Reason, Risk
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.pool import Pool
+
+
+class Claim(NamedTuple):
+    """An unused address that is meant for some Service.  Other Services take the lowest claim first."""
+
+    strength: float
+    until: float
+    number: int
 
 
 class AddressRange:
@@ -41,6 +51,8 @@ class AddressRange:
         self._heap: list[int] = []
         self._on_heap: set[int] = set()
         self._taken: set[int] = set()
+        self._claims: dict[int, Claim] = {}
+        self._sorted_claims: list[Claim] = []
 
     def address(self, number: int) -> Address:
         return IPv4Address(number) if self.version == 4 else IPv6Address(number)
@@ -56,6 +68,20 @@ class AddressRange:
         if number < self._frontier and number not in self._on_heap and not self._is_buggy(number):
             self._on_heap.add(number)
             heapq.heappush(self._heap, number)
+
+    def set_claim(self, number: int, claim: Claim | None) -> None:
+        """Note whether a taken address is still available to a Service that finds no free one."""
+        if (old := self._claims.pop(number, None)) is not None:
+            del self._sorted_claims[bisect.bisect_left(self._sorted_claims, old)]
+        if claim is not None and not self._is_buggy(number):
+            self._claims[number] = claim
+            bisect.insort(self._sorted_claims, claim)
+
+    def weakest_claim(self) -> Claim | None:
+        return self._sorted_claims[0] if self._sorted_claims else None
+
+    def list_claimed(self) -> list[int]:
+        return list(self._claims)
 
     def list_taken(self) -> list[int]:
         return sorted(self._taken)

@@ -14,6 +14,7 @@ stage adds the Events, or the refusal.  It yields after each Service, so that ot
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from math import inf
 from typing import Final, TypeAlias
 
 from allocator import events
@@ -26,13 +27,13 @@ from allocator.addresses.choose import (
     choose_replacement,
     refuse_until_leased,
 )
-from allocator.addresses.exhaustion import refuse_exhausted
-from allocator.addresses.refusal import Refusal
+from allocator.addresses.explain.refusals import explain
+from allocator.addresses.refusal import Obstacle, Refusal
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.review import Allocate, Keep, ServiceReview
 from allocator.addresses.state import AllocatorState
 from allocator.steps import Steps
-from crier.kube.model.addresses import Address, Family
+from crier.kube.model.addresses import Address
 from crier.kube.model.service import Service
 from crier.policy.node_addresses import STOP_COPYING
 
@@ -51,51 +52,65 @@ class NewAddresses:
         self._table = state.table
         self._trials = state.trials
 
-    def allocate_all(self, reviews: Iterable[ServiceReview]) -> Steps[None]:
+    def allocate_all(self, reviews: Iterable[ServiceReview], now: float) -> Steps[None]:
         """Allocate the addresses that stage 1 has found missing.
 
-        Services that request addresses come first, then those that return to former ones, then the oldest.
+        Services that request addresses come first.  Then come those that return to former ones, the latest
+        loss first, and then all others, the oldest first.
         """
+        ranks: dict[tuple[float, str, str], ServiceReview] = {}
+        others: list[ServiceReview] = []
 
-        def rank(review: ServiceReview) -> tuple[int, str, str]:
-            request, group = review.resolved_request, 2
-            if request is not None and request.addresses:
-                group = 0
-            elif request is not None and choose_former_addresses(request, self._table):
-                group = 1
-            return group, review.service.created, review.service.key
+        def find_former(review: ServiceReview) -> Choice | None:
+            request = review.resolved_request
+            return choose_former_addresses(request, self._table) if request else None
+
+        def classify(review: ServiceReview) -> None:
+            if review.resolved_request is not None and review.resolved_request.addresses:
+                ranks[-inf, *_age(review)] = review
+            elif former := find_former(review):
+                ranks[-former.reserved_until, *_age(review)] = review
+            else:
+                others.append(review)
 
         def allocate(review: ServiceReview) -> None:
             match review.decision:
                 case Allocate(request):
-                    self._allocate(review, request)
+                    self._allocate(review, request, now)
                 case Keep(second_family=AddressRequest() as request):  # PreferDualStack
                     self._add_second_family(review, request)
 
-        ranks: dict[tuple[int, str, str], ServiceReview] = {}
-        waiting = (each for each in reviews if self._may_lack_address(each))
-        yield from self._state.for_each(waiting, lambda review: ranks.update({rank(review): review}))
-        yield from self._state.for_each((ranks[each] for each in sorted(ranks)), allocate)
+        def allocate_claimed(review: ServiceReview) -> None:
+            if (review.resolved_request and review.resolved_request.addresses) or find_former(review):
+                allocate(review)
+            else:  # another Service has got its former address
+                others.append(review)
+
+        yield from self._state.for_each(filter(self._may_lack_address, reviews), classify)
+        yield from self._state.for_each((ranks[each] for each in sorted(ranks)), allocate_claimed)
+        yield from self._state.for_each(sorted(others, key=_age), allocate)
 
     def _may_lack_address(self, review: ServiceReview) -> bool:
         if isinstance(review.decision, Keep):
             return review.decision.second_family is not None
         return isinstance(review.decision, Allocate) and self._table.assignment_of(review.service.key) is None
 
-    def _allocate(self, review: ServiceReview, request: AddressRequest) -> None:
+    def _allocate(self, review: ServiceReview, request: AddressRequest, now: float) -> None:
         """Give a Service without addresses new ones, or note in the review why it gets none."""
         key = request.service
         # The Service may get back an address that it has lost, but that is still in its own status.
         with self._table.ignoring_pending_release(key):
             choice = choose_addresses(request, self._table)
             if isinstance(choice, Refusal):
-                review.refusal = choice
+                review.refusal = explain(choice, request, self._table)
                 return
             review.refusal = None
             # If the address is still in another Service's status, wait until that status is written.
             review.is_deferred = self._table.is_still_in_other_status(choice.addresses, key)
             if not review.is_deferred:
                 self._begin_trial(review, request, choice)
+                if not review.status_addresses:
+                    self._state.former.open_repair_window(key, choice.addresses, now)
                 self._state.assign_new(request, choice.pool, choice.addresses)
                 review.events_after_write.append(events.assigned(key, choice.addresses))
 
@@ -104,13 +119,13 @@ class NewAddresses:
         assignment = self._table.assignment_of(request.service)
         if assignment is None or len(assignment.addresses) != 1:
             return
-        missing = Family.IPV6 if assignment.addresses[0].version == 4 else Family.IPV4
-        (version,) = missing.versions
+        version = 6 if assignment.addresses[0].version == 4 else 4
         address = choose_in_pool(assignment.pool, version, request, self._table)
         if address is None:
             pool = self._table.pools.pools[assignment.pool]
             waiting = refuse_until_leased(pool, request, self._table) if version == 4 else None
-            review.refusal = waiting or refuse_exhausted(pool, missing)
+            full = Refusal(Obstacle.NO_IPV4_LEFT if version == 4 else Obstacle.NO_IPV6_LEFT, pool.name)
+            review.refusal = explain(waiting or full, request, self._table)
             return
         review.refusal = None
         review.is_deferred = self._table.is_still_in_other_status((address,), request.service)
@@ -213,3 +228,8 @@ class NewAddresses:
         key, avoided = review.service.key, self._table.avoided
         review.events += [avoided.make_replaced_event(key, address, new.addresses) for address in unusable]
         review.events_after_write = [events.assigned(key, new.addresses)]
+
+
+def _age(review: ServiceReview) -> tuple[str, str]:
+    """Return a sort key that puts the oldest Service first."""
+    return review.service.created, review.service.key

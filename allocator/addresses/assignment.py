@@ -1,4 +1,4 @@
-"""The entries of the allocation table (`table.py`): addresses that a Service has, or that are kept for it."""
+"""The entries of the allocation table (`table.py`): the addresses that a Service has."""
 
 from __future__ import annotations
 
@@ -53,18 +53,3 @@ class Assignment:
     """One address, or one of each family, in the order of the Service's status."""
     ports: frozenset[ServicePort] = frozenset()
     sharing_key: SharingKey = NO_KEY
-
-
-@dataclass(frozen=True, slots=True)
-class Reservation:
-    """Addresses that are reserved for the Service that lost them, so that it can get them back."""
-
-    service: str
-    addresses: tuple[Address, ...]
-    until: float
-    """Unix time at which the reservation ends."""
-    exclusive: bool
-    """True if the configuration has taken them away.  The Service returns to them as soon as it can, and only
-    a request gives them to another one.  If False, another Service also gets them if no others are free."""
-    is_in_status: bool = False
-    """True while the Service still counts as their holder, so that not even a request gets them."""

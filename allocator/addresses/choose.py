@@ -2,10 +2,11 @@
 
 `choose_addresses` takes the first of these that applies:
 
-1. The addresses that the Service had lately, if it may have them, and names no address or other pool.
+1. The addresses that the Service had before, if it may have them, and names no address or other pool.
 2. The addresses that the Service names, or a refusal.
 3. The best free address of the pool that it names, or a refusal.
-4. The best free address of any pool: first of those whose serviceAllocation matches, by priority.
+4. The best free address of the first pool that has one.  Pools whose serviceAllocation matches come first, by
+   priority.  An address that another Service had or requests counts as free, but is the last of its pool.
 
 The best address has the lowest `Risk` that another host uses it.  For example, one in a podCIDR is better
 than one at which a host has replied to an ARP probe.  A search skips all from `request.refused_risk` on.
@@ -19,36 +20,21 @@ Three kinds of pool entries are special:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import takewhile
 from math import inf
-from typing import Final
 
 from allocator.addresses.assignment import Assignment
 from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.dhcp import LeaseKey, find_lease
-from allocator.addresses.exhaustion import (
-    refuse_all_pools,
-    refuse_exhausted,
-    refuse_named_pool,
-)
-from allocator.addresses.refusal import (
-    Refusal,
-    RefusalReason,
-    check_new_addresses,
-    check_pool,
-    explain_pool_exclusion,
-)
-from allocator.addresses.request import BY_DHCP, AddressRequest
+from allocator.addresses.refusal import Obstacle, Refusal, check_new_addresses, check_pool
+from allocator.addresses.request import AddressRequest
+from allocator.addresses.reservations import Reservation
 from allocator.addresses.table import MAX_REUSE_RISK, AllocationTable
 from crier.kube.model.address_ranges import is_suffix
-from crier.kube.model.addresses import Address, Family, family_of_all, format_quoted_list
-from crier.kube.model.errors import MAX_SHOWN
+from crier.kube.model.addresses import Address, Family, family_of_all
 from crier.kube.model.pool import Pool
-from crier.ops.text import escape_and_cut
-
-RESERVE_IN_ROUTER: Final = "request no address, and reserve one in the DHCP server instead"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +43,8 @@ class Choice:
 
     pool: str
     addresses: tuple[Address, ...]
+    reserved_until: float = 0.0
+    """For former addresses, the `until` of their reservation, which shows who has lost them last."""
 
 
 def requests_other_pool(request: AddressRequest, pool: str, table: AllocationTable) -> bool:
@@ -70,9 +58,9 @@ def requests_other_pool(request: AddressRequest, pool: str, table: AllocationTab
 
 
 def choose_addresses(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
-    """Choose addresses for a Service that has none, or explain why it gets none."""
+    """Choose addresses for a Service that has none, or return why it gets none."""
     if request.why_invalid:
-        return Refusal(RefusalReason.INVALID, request.why_invalid)
+        return Refusal(Obstacle.INVALID_REQUEST)
     if former := choose_former_addresses(request, table):
         return former
     if request.addresses:
@@ -84,45 +72,36 @@ def choose_addresses(request: AddressRequest, table: AllocationTable) -> Choice 
 
 def _check_dhcp_request(request: AddressRequest, table: AllocationTable) -> Refusal | None:
     """Return the refusal if the Service's IP family or the pools rule out the DHCP lease that it requests."""
-    text, pools = f"{BY_DHCP} requests an IPv4 address by DHCP", table.pools.pools
+    pools = table.pools.pools
     if request.family is Family.IPV6:
-        return Refusal(RefusalReason.WRONG_FAMILY, f"{text}, but the ipFamily of the service is ipv6")
+        return Refusal(Obstacle.DHCP_FOR_IPV6)
     if request.pool in pools and not pools[request.pool].uses_dhcp:
-        hint = f"name a pool with the entry {BY_DHCP}/32, or request no address"
-        return Refusal(RefusalReason.WRONG_POOL, f"{text}, which pool {request.pool} does not use", hint=hint)
+        return Refusal(Obstacle.POOL_WITHOUT_DHCP)
     if not any(pool.uses_dhcp for pool in pools.values()):
-        hint = f"create an IPAddressPool with the entry {BY_DHCP}/32 for DHCP, or request no address"
-        return Refusal(RefusalReason.NOT_ALLOWED, f"{text}, which no pool uses", hint=hint)
+        return Refusal(Obstacle.NO_POOL_WITH_DHCP)
     return None
 
 
 def _choose_automatically(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
     """Choose for a Service that requests no particular address.
 
-    An address that no other host is likely to have, and that is not meant for another Service, wins even if
-    it is in a pool of lower priority.
+    An address that no other host is likely to have wins even if it is in a pool of lower priority.
     """
     choice = _choose_from_named_pool(request, table) if request.pool else _choose_any(request, table)
     if isinstance(choice, Refusal):
         return choice
-    risk = _find_risk(choice, table)
+    risk = _find_risk(choice.addresses, table)
     if Risk.NONE < risk < request.refused_risk:
         # Choose again without addresses of this risk.  The risk falls with each recursion.
         safer = _choose_automatically(replace(request, refused_risk=risk), table)
         # A lower risk is not worth the loss of the second IP family.
         if isinstance(safer, Choice) and len(safer.addresses) >= len(choice.addresses):
             return safer
-    if not request.spares_others and any(
-        table.is_meant_for_other(ip, request.service) for ip in choice.addresses
-    ):
-        free = _choose_automatically(replace(request, spares_others=True), table)
-        if isinstance(free, Choice) and len(free.addresses) >= len(choice.addresses):
-            return free if _find_risk(free, table) <= risk else choice
     return choice
 
 
-def _find_risk(choice: Choice, table: AllocationTable) -> Risk:
-    return max(table.avoided.reason_to_avoid(address).risk for address in choice.addresses)
+def _find_risk(addresses: Iterable[Address], table: AllocationTable) -> Risk:
+    return max(table.avoided.reason_to_avoid(address).risk for address in addresses)
 
 
 def choose_replacement(
@@ -163,16 +142,10 @@ def choose_in_pool(
         if isinstance(check_new_addresses((address,), request, table), Pool)
     ]
     for address in node_entries:
-        if address in table.list_former_addresses(request.service):
+        if any(address in each.addresses for each in table.reservations.of(request.service)):
             return address  # the Service gets the address back that it has lost
     free = table.find_best_address(
-        pool,
-        version,
-        request.service,
-        request.ports,
-        request.sharing_key,
-        below=request.refused_risk,
-        spares_others=request.spares_others,
+        pool, version, request.service, request.ports, request.sharing_key, below=request.refused_risk
     )
     # A node's own address is the last choice, because it has no failover.
     return free or next(iter(node_entries), None)
@@ -188,120 +161,110 @@ def refuse_until_leased(pool: Pool, request: AddressRequest, table: AllocationTa
     lease = find_lease(pool, request, table)
     if not isinstance(lease, LeaseKey):
         return None
-    return Refusal(RefusalReason.EXHAUSTED, f"no DHCP lease in pool {pool.name}", awaited_lease=lease)
+    return Refusal(Obstacle.AWAITS_LEASE, pool.name, awaited_lease=lease)
 
 
 def choose_former_addresses(
     request: AddressRequest, table: AllocationTable, present: Collection[Address] = ()
 ) -> Choice | None:
-    """Return addresses that the Service had lately, and can have again.
+    """Return addresses that the Service had before, and can have again.
 
-    It leaves its `present` addresses only for an older exclusive reservation.  Without addresses, the newest
-    of its other reservations counts, too, if an automatic choice could have the same result.
+    It leaves its `present` addresses only for older ones that are still protected.
     """
-    reservations = table.reservations_of(request.service)
-    if not reservations or request.addresses or request.why_invalid:
+    reservations = table.reservations.of(request.service)
+    if not reservations:
         return None
-    older = takewhile(lambda each: set(each.addresses) != set(present), reservations)
-    exclusive = [each for each in older if each.exclusive]
-    others = [each for each in reversed(reservations) if not present and not each.exclusive]
-    for reservation in (*exclusive, *others):
+    if present:
+        older = takewhile(lambda each: set(each.addresses) != set(present), reservations)
+        wanted = [each for each in older if each.kind.is_protected]
+    else:
+        wanted = table.reservations.list_preferred(request.service)
+    return choose_reserved(wanted, request, table)
+
+
+def choose_reserved(
+    wanted: Iterable[Reservation], request: AddressRequest, table: AllocationTable
+) -> Choice | None:
+    """Return the addresses of the first of these reservations that the Service can have again."""
+    if request.addresses or request.why_invalid:
+        return None
+    for reservation in wanted:
         pool = check_new_addresses(reservation.addresses, request, table)
-        if isinstance(pool, Refusal) or requests_other_pool(request, pool.name, table):
-            continue
-        choice = Choice(pool.name, reservation.addresses)
-        if reservation.exclusive and request.accepts_family(family_of_all(choice.addresses)):
-            return choice
-        if _is_as_good_as_new(choice, pool, request, table):
-            return choice
+        if isinstance(pool, Pool) and _may_return(reservation, pool, request, table):
+            return Choice(pool.name, reservation.addresses, reservation.until)
     return None
 
 
-def _is_as_good_as_new(choice: Choice, pool: Pool, request: AddressRequest, table: AllocationTable) -> bool:
-    """Return whether an automatic choice could have this result."""
-    is_offered = (request.pool == pool.name if request.pool else pool.auto_assign) and not pool.uses_dhcp
-    has_family = family_of_all(choice.addresses) is request.family
-    return is_offered and has_family and _find_risk(choice, table) <= MAX_REUSE_RISK
+def _may_return(
+    reservation: Reservation, pool: Pool, request: AddressRequest, table: AllocationTable
+) -> bool:
+    """Return whether former addresses, which the Service may have, still suit its request."""
+    family, kind = family_of_all(reservation.addresses), reservation.kind
+    if requests_other_pool(request, pool.name, table) or not request.accepts_family(family):
+        return False
+    if kind.is_protected:
+        return True
+    # Meanwhile a host may have taken the address, or the DHCP server may have leased it to another Service.
+    if pool.uses_dhcp or _find_risk(reservation.addresses, table) > MAX_REUSE_RISK:
+        return False
+    # A Service that gave its addresses up gets only what an automatic choice could give it.
+    is_offered = request.pool == pool.name if request.pool else pool.auto_assign
+    return kind.is_involuntary or (is_offered and family is request.family)
 
 
 def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
     """Choose exactly the addresses that the Service requests, or refuse them."""
     if family_of_all(request.addresses) is not request.family:
-        return Refusal(
-            RefusalReason.WRONG_FAMILY,
-            f"requested loadBalancer IP(s) {format_quoted_list(request.addresses)} "
-            f"does not match the ipFamily of the service, which is {request.family.value}",
-        )
+        return Refusal(Obstacle.WRONG_FAMILY)
     # A requested address that is still a bare suffix belongs to a pool whose prefix is not known yet.
     for suffix_pool in map(table.pools.pool_with_suffix_of, filter(is_suffix, request.addresses)):
         if suffix_pool is not None and suffix_pool.prefix is None:
-            return refuse_exhausted(suffix_pool, Family.IPV6)
+            return Refusal(Obstacle.NO_IPV6_LEFT, suffix_pool.name)
     pool = check_new_addresses(request.addresses, request, table)
     if isinstance(pool, Refusal):
-        return _advise_moving_holder(pool, request, table)
+        return pool
     for address in request.addresses:
         # An unused DHCP lease belongs to the Service for which it was requested.
         if address in pool.leases.values() and not table.services_with(address):
-            return Refusal(RefusalReason.IN_USE, f'"{address}" is a DHCP lease', hint=RESERVE_IN_ROUTER)
+            return Refusal(Obstacle.LEASE_OF_OTHER, pool.name, (address,))
     if request.pool and request.pool != pool.name:
-        return Refusal(
-            RefusalReason.WRONG_POOL,
-            f"requested loadBalancer IP(s) {format_quoted_list(request.addresses)} is not compatible with "
-            f"requested address pool {escape_and_cut(request.pool, MAX_SHOWN)}",
-            ((pool.name, "has what is requested"),),
-        )
+        return Refusal(Obstacle.IN_OTHER_POOL, pool.name)
     return Choice(pool.name, request.addresses)
-
-
-def _advise_moving_holder(refusal: Refusal, request: AddressRequest, table: AllocationTable) -> Refusal:
-    """Return the refusal with another remedy, if the only holder of an address has not requested it."""
-    if (
-        refusal.reason is RefusalReason.IN_USE
-        and not refusal.hint
-        and not request.sharing_key.shared_ip_annotation
-    ):
-        for address in request.addresses:
-            holders = table.services_with(address)
-            if len(holders) == 1 and holders[0] not in table.requested.services.get(address, ()):
-                hint = f"{holders[0]} has not requested it, so give that Service another address to request"
-                return replace(refusal, hint=hint, holder=holders[0])
-    return refusal
 
 
 def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
     pool = table.pools.pools.get(request.pool)
     if pool is None:
-        others = tuple((name, "not requested") for name in sorted(table.pools.pools))
-        shown = escape_and_cut(request.pool, MAX_SHOWN)
-        return Refusal(RefusalReason.UNKNOWN_POOL, f'unknown pool "{shown}"', others)
+        return Refusal(Obstacle.UNKNOWN_POOL)
     if refusal := check_pool(pool, request):
         return refusal
     if choice := _choose_among([pool], request, table):
         return choice
-    return refuse_until_leased(pool, request, table) or refuse_named_pool(pool, request, table)
+    return refuse_until_leased(pool, request, table) or Refusal(Obstacle.NAMED_POOL_FULL, pool.name)
 
 
 def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
-    """Try pools with a matching serviceAllocation by priority, then pools without serviceAllocation."""
-    pools = [
-        pool for _, pool in sorted(table.pools.pools.items()) if pool.uses_dhcp or not request.wants_dhcp
+    for pools in group_automatic_pools(request, table):
+        if outcome := _choose_or_await_lease(pools, request, table):
+            return outcome
+    return Refusal(Obstacle.ALL_POOLS_FULL)
+
+
+def list_candidate_pools(request: AddressRequest, table: AllocationTable) -> list[Pool]:
+    """Return the pools in the order of their names; for a Service that wants DHCP, only those that use it."""
+    return [pool for _, pool in sorted(table.pools.pools.items()) if pool.uses_dhcp or not request.wants_dhcp]
+
+
+def group_automatic_pools(request: AddressRequest, table: AllocationTable) -> tuple[list[Pool], list[Pool]]:
+    """Return the pools whose serviceAllocation matches, by priority, and those without serviceAllocation."""
+    automatic = [
+        pool
+        for pool in list_candidate_pools(request, table)
+        if (pool.auto_assign or request.wants_dhcp) and not check_pool(pool, request)
     ]
-    why_skipped = {pool.name: why for pool in pools if (why := _explain_not_automatic(pool, request))}
-    automatic = [pool for pool in pools if pool.name not in why_skipped]
     # The sort is stable, so pools of one priority stay in the order of their names.
     matching = sorted((pool for pool in automatic if pool.allocation is not None), key=_priority)
-    unrestricted = [pool for pool in automatic if pool.allocation is None]
-    for pool_group in (matching, unrestricted):
-        if outcome := _choose_or_await_lease(pool_group, request, table):
-            return outcome
-    return refuse_all_pools(pools, [*matching, *unrestricted], why_skipped, request, table)
-
-
-def _explain_not_automatic(pool: Pool, request: AddressRequest) -> str:
-    """Return why a Service that names no pool may not get an address from this one, or "" if it may."""
-    if exclusion := explain_pool_exclusion(pool, request):
-        return exclusion
-    return "" if pool.auto_assign or request.wants_dhcp else "autoAssign is false"
+    return matching, [pool for pool in automatic if pool.allocation is None]
 
 
 def _priority(pool: Pool) -> float:

@@ -34,11 +34,7 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
     service, key = request.service, request.sharing_key
 
     def is_usable(address: Address) -> bool:
-        return (
-            table.pools.pool_that_may_allocate(address) is pool
-            and not table.explain_sharing_conflict(address, service, request.ports, key)
-            and not table.explain_host_or_reservation(address, service)
-        )
+        return table.is_available(address, pool.name, service, request.ports, key)
 
     # A Service with a sharing key first tries to share an address that other Services have.
     in_use = sorted(filter(table.services_with, pool.leases.values())) if key.shared_ip_annotation else []

@@ -5,8 +5,11 @@ with no other Service.  If two Services can no longer share an address, the one 
 
 For example, `web` and `dns` share 192.0.2.10, and a user gives `web` the port of `dns`.  The decision in the
 `ServiceReview` of `web` becomes `Allocate`, so stage 2 gives it another address.  192.0.2.10 becomes its
-*former* address, and is reserved for a while.  Had `web` become a ClusterIP Service, the decision would be
+*former* address, and is reserved for it.  Had `web` become a ClusterIP Service, the decision would be
 `Release`.  Had its pool been deleted, it would be `KeepWithoutPool` for a grace period.
+
+Two more sources can name a Service's addresses: a status that is restored from a backup (`restore.py`), and
+spec.externalIPs (`external.py`), which counts only for a Service that has no address from elsewhere.
 """
 
 from __future__ import annotations
@@ -14,13 +17,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from allocator import events
-from allocator.addresses.assignment import Assignment, Reservation, SharingKey
-from allocator.addresses.choose import choose_former_addresses, requests_other_pool
+from allocator.addresses.assignment import Assignment, SharingKey
+from allocator.addresses.choose import choose_former_addresses, choose_reserved, requests_other_pool
+from allocator.addresses.explain.refusals import explain
 from allocator.addresses.external import add_external_ips
-from allocator.addresses.former import RESTORE_WINDOW, is_one_per_family
-from allocator.addresses.refusal import Refusal, RefusalReason, check_existing_addresses
+from allocator.addresses.former import is_one_per_family
+from allocator.addresses.refusal import Obstacle, Refusal, check_existing_addresses
 from allocator.addresses.renumber import complete_suffixes, move_to_present_prefix
 from allocator.addresses.request import AddressRequest
+from allocator.addresses.reservations import Kind
+from allocator.addresses.restore import Restores
 from allocator.addresses.review import (
     Allocate,
     Decision,
@@ -35,7 +41,6 @@ from allocator.addresses.status_write import most_addresses_first
 from allocator.steps import Steps
 from crier.kube.model.addresses import Address, family_of_all
 from crier.kube.model.annotations import ALLOCATED_FROM, FROM_EXTERNAL_IPS
-from crier.kube.model.service import Service
 
 
 class ExistingAddresses:
@@ -46,16 +51,15 @@ class ExistingAddresses:
         self._table = state.table
         self._from_external_ips: set[str] = set()
         """The Services whose addresses match spec.externalIPs.  A tool may remove their annotation."""
-        self._arrivals: dict[str, tuple[str, float, set[Address]]] = {}
-        """Each Service's UID, the end of its `RESTORE_WINDOW`, and the addresses that it has had in it."""
-        self.restoring: set[str] = set()
-        """The Services that wait for a restored address, which another new Service may still have."""
+        self._created_again: set[str] = set()
+        """The Services whose assignment is still that of a deleted one of the same name."""
+        self.restores = Restores(state.table, state.former)
 
     def forget(self, service: str) -> None:
         """Forget a Service that was deleted."""
         self._from_external_ips.discard(service)
-        self._arrivals.pop(service, None)
-        self.restoring.discard(service)
+        self._created_again.discard(service)
+        self.restores.forget(service)
 
     def decide_all(self, reviews: list[ServiceReview], this_pass: PassInput) -> Steps[None]:
         """Set the decision of each review, and sort the reviews by priority.
@@ -66,13 +70,17 @@ class ExistingAddresses:
 
         def decide(review: ServiceReview) -> None:
             key = review.service.key
+            state.former.handle_existence(key)
             if this_pass.is_first:  # read what the previous controller has left in the annotations
                 state.former.restore_from_annotation(review.service, this_pass.now)
                 state.trials.restore(review.service)
+                if review.request and not review.status_addresses:
+                    self._table.reservations.waiting_since[key] = 0.0  # since before this controller's start
             review.decision = self._decide(review, this_pass)
-            has_let_go = isinstance(review.decision, Allocate | Release) and key not in self.restoring
+            has_let_go = isinstance(review.decision, Allocate | Release) and key not in self.restores.waiting
             if has_let_go and (lost := _find_allocated(review)):
-                state.former.reserve_lost(key, lost, this_pass.now, exclusive=review.is_evicted)
+                kind = Kind.EVICTED if review.is_evicted else Kind.RELEASED
+                state.former.reserve_lost(key, lost, kind, this_pass.now)
             # No other Service may get a lost address until it has left this Service's status.
             state.update_pending_release(review)
             self._table.note_if_address_freed(key, review.old_assignment)
@@ -101,14 +109,19 @@ class ExistingAddresses:
         """Return what becomes of the Service's addresses.  Enter them into the table if it may keep them."""
         service, key, request = review.service, review.service.key, review.request
         if not service.is_load_balancer or not service.cluster_ips:
-            self._state.former.forget(key)
+            self._state.former.release_all(key)
             return Release()
-        self._note_arrival(service, this_pass)
+        if self.restores.note_arrival(service, this_pass):
+            self._created_again.add(key)
         if request is not None:
             review.events += [events.unknown_annotation(key, text) for text in request.warnings]
         old = review.old_assignment
         # The status counts at once only for a Service that is not in the table yet, as after a restart.
         present = old.addresses if old else self._follow_prefix(review, review.status_addresses)
+        if request and (
+            repaired := choose_reserved(self._state.former.list_awaited(key), request, self._table)
+        ):
+            self._state.former.protect_again(key, repaired.addresses, this_pass.now)
         # After a revert of the pools, its former addresses are back, and it needs no grace period.
         can_return = bool(request and present and choose_former_addresses(request, self._table, present))
         review.is_evicted = can_return or not self._table.pools.pools
@@ -128,16 +141,6 @@ class ExistingAddresses:
             return Release()
         return self._decide_request(review, self._resolve(review, request, present), present, this_pass.now)
 
-    def _note_arrival(self, service: Service, this_pass: PassInput) -> None:
-        """Open the window in which a restore may write a new Service's status."""
-        key = service.key
-        if key in self._arrivals:
-            if self._arrivals[key][0] == service.uid:
-                return
-            self._from_external_ips.add(key)  # deleted and created again, so it has no address of its own yet
-        until = 0.0 if this_pass.is_first else this_pass.now + RESTORE_WINDOW
-        self._arrivals[key] = service.uid, until, set()
-
     def _decide_request(
         self, review: ServiceReview, request: AddressRequest, present: tuple[Address, ...], now: float
     ) -> Decision:
@@ -145,35 +148,17 @@ class ExistingAddresses:
         key, old = review.service.key, review.old_assignment
         review.resolved_request = request
         self._table.set_requested(key, request.addresses)
-        is_restored = self._reserve_restored(review, request, now)
-        if is_restored and old and any(self._table.explain_host_or_reservation(ip, key) for ip in present):
-            return Allocate(request)  # restored Services may have each other's addresses, so one must let go
+        self.restores.end_wait_if_unreserved(key)
+        if self.restores.is_window_open(key, now):
+            in_status = self._find_own(self._follow_prefix(review, review.status_addresses), request)
+            is_restored = self.restores.reserve(review, request, in_status, now)
+            if is_restored and old and any(self._table.is_blocked(ip, key) for ip in present):
+                # Restored Services may have each other's addresses, so one must let go.
+                return Allocate(request)
         assignment = self._assign_again(review, request)
         if assignment is None:
             return Allocate(request)
         return self._compare_with_request(review, request, assignment)
-
-    def _reserve_restored(self, review: ServiceReview, request: AddressRequest, now: float) -> bool:
-        """Reserve what another client has written into a new Service's status.  Return False if refused."""
-        key, table = request.service, self._table
-        if not self._state.former.list_exclusive(key):
-            self.restoring.discard(key)
-        _, until, seen = self._arrivals[key]
-        if now >= until:
-            return False
-        seen.update(review.old_assignment.addresses if review.old_assignment else ())
-        status = self._find_own(self._follow_prefix(review, review.status_addresses), request)
-        if {*status} <= seen or not is_one_per_family(status) or any(map(table.belongs_to_node, status)):
-            return False  # this controller's earlier choice, or the nodes' addresses from K3s's ServiceLB
-        may_leave = (now < self._arrivals[other][1] for ip in status for other in table.services_with(ip))
-        if not any(may_leave) and isinstance(check_existing_addresses(status, request, table), Refusal):
-            return False
-        self._state.former.forget(key)
-        self._state.former.reserve(
-            Reservation(key, status, now + RESTORE_WINDOW, exclusive=True, is_in_status=True)
-        )
-        self.restoring.add(key)
-        return True
 
     def _resolve(
         self, review: ServiceReview, request: AddressRequest, present: tuple[Address, ...]
@@ -187,12 +172,14 @@ class ExistingAddresses:
             request = replace(request, addresses=self._follow_prefix(review, requested))
         key, table = request.service, self._table
         follows = key in self._from_external_ips or FROM_EXTERNAL_IPS in review.service.annotations
+        follows |= key in self._created_again  # it has no address of its own yet
         self._from_external_ips.discard(key)
+        self._created_again.discard(key)
         if not request.external:
             return request
         resolved = add_external_ips(request, table)
         own = {ip for ip in present if table.pools.pool_containing(ip) and not table.belongs_to_node(ip)}
-        if not own and (lost := self._state.former.list_exclusive(key)):
+        if not own and (lost := self._state.former.list_involuntary(key)):
             own = set(lost[0].addresses)
         if resolved != request and (follows or own in (set(), set(resolved.addresses))):
             self._from_external_ips.add(key)
@@ -224,8 +211,9 @@ class ExistingAddresses:
             return None
         pool = check_existing_addresses(addresses, request, self._table)
         if isinstance(pool, Refusal):
-            review.is_evicted |= pool.reason in (RefusalReason.NOT_ALLOWED, RefusalReason.NOT_COMPATIBLE)
-            review.events.append(events.assignment_cleared(request.service, str(pool)))
+            review.is_evicted |= pool.obstacle in (Obstacle.IN_NO_POOL, Obstacle.POOL_EXCLUDES_SERVICE)
+            why = explain(pool, request, self._table)
+            review.events.append(events.assignment_cleared(request.service, str(why)))
             return None
         return self._state.assign(request, pool.name, addresses)
 

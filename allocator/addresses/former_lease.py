@@ -2,8 +2,8 @@
 
 For example, the Service `web` is deleted and created again, and the controller restarts in between.  The new
 controller reads the Lease at its start, and gives `web` its old address.  The Lease is only storage, and has
-no holder.  Its reservations are not `exclusive`: another Service gets such an address if it requests it, or
-if no other is free.
+no holder.  Its reservations are not protected: another Service gets such an address if it requests it, or if
+no other of the pool is free.  An entry whose time has passed counts only while its Service exists.
 
 A new controller learns all other addresses from the Services' statuses.  If another load balancer keeps
 overwriting a status, Crier's address is missing there, so the Lease has that address, too.
@@ -20,8 +20,8 @@ from typing import Any, Final
 
 import trio
 
-from allocator.addresses.assignment import Reservation
 from allocator.addresses.former import ANNOTATION, format_former, parse_former
+from allocator.addresses.reservations import Kind, Reservation
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, Forbidden, NotFound
 from crier.kube.model.errors import DecodeError
@@ -124,4 +124,4 @@ def decode(text: str) -> Iterator[Reservation]:
             addresses, until = parse_former(former)
         except ValueError:
             continue
-        yield Reservation(service, addresses, until, exclusive=False)
+        yield Reservation(service, addresses, until, Kind.DELETED)

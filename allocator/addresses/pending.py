@@ -16,8 +16,9 @@ from typing import Final
 
 from allocator import events
 from allocator.addresses.dhcp import LeaseKey
-from allocator.addresses.refusal import Refusal, RefusalReason
+from allocator.addresses.explain.explanation import Explanation, RefusalReason
 from allocator.addresses.request import AddressRequest
+from allocator.addresses.reservations import ReservationIndex
 from allocator.addresses.review import Keep, ServiceReview
 from allocator.events import ServiceEvent
 from crier.kube.model.service import Service
@@ -33,11 +34,11 @@ _OTHER_POOL_MAY_HELP: Final = frozenset(RefusalReason) - {
 class PendingServices:
     """The Services that need more addresses than they have."""
 
-    def __init__(self, pool_namespace: str) -> None:
+    def __init__(self, pool_namespace: str, reservations: ReservationIndex) -> None:
         """Start without Services.  `pool_namespace` appears in the commands that Events suggest."""
         self.awaited_leases: dict[str, LeaseKey] = {}
         """The DHCP lease for which each Service waits."""
-        self._pool_namespace = pool_namespace
+        self._pool_namespace, self._reservations = pool_namespace, reservations
         self._should_retry: dict[str, bool] = {}
         """Each pending Service, and whether to try it again when an address becomes free."""
         self._requests: dict[str, tuple[Service, AddressRequest]] = {}
@@ -63,16 +64,16 @@ class PendingServices:
         self._should_retry.pop(service, None)
         self._requests.pop(service, None)
         self.awaited_leases.pop(service, None)
+        self._reservations.waiting_since.pop(service, None)
 
-    def update(self, review: ServiceReview, *, has_reservation: bool) -> None:
-        """Record whether a Service is pending after this pass, and whether a freed address may help it.
-
-        `has_reservation`: addresses that the Service has lost are reserved for it.
-        """
+    def update(self, review: ServiceReview, now: float) -> None:
+        """Record whether a Service is pending after this pass, and whether a freed address may help it."""
         key, refusal = review.service.key, review.refusal
         if refusal is None and not review.is_deferred:
             self.forget(key)
             return
+        self._reservations.waiting_since.setdefault(key, now)
+        has_reservation = bool(self._reservations.of(key))
         # Whatever its refusal, a Service would first get its reserved addresses back, which may become free.
         self._should_retry[key] = refusal is None or refusal.reason in _RELEASE_MAY_HELP or has_reservation
         if refusal is not None and refusal.awaited_lease is not None:
@@ -83,7 +84,7 @@ class PendingServices:
             self._requests[key] = review.service, review.request
 
     def explain_refusal(
-        self, review: ServiceReview, refusal: Refusal, faulty_pools: Collection[str]
+        self, review: ServiceReview, refusal: Explanation, faulty_pools: Collection[str]
     ) -> ServiceEvent:
         """Return the Event that says why a Service gets no address, or no second one."""
         suffix = ""

@@ -11,7 +11,7 @@ An address that a Service loses goes to no other Service until the old Service's
 (`confirm_write`).  So two statuses never contain the same address, unless the Services can share it.
 
 A Service is *pending* while it lacks an address.  If it has lost addresses, a *reservation* keeps them for it
-for some minutes (`former.py`).  A new address is on *trial* until a speaker has sent an ARP probe for it.  A
+(`former.py`).  A new address is on *trial* until a speaker has sent an ARP probe for it.  A
 `ServiceReview` collects the results of one pass for one Service.
 """
 
@@ -20,16 +20,17 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import chain
+from math import inf
 from typing import TypeAlias
 
 from allocator import events
 from allocator.addresses.allocate import ExpectsProbe, NewAddresses
-from allocator.addresses.assignment import Reservation
 from allocator.addresses.dhcp import LeaseKey
 from allocator.addresses.existing import ExistingAddresses
 from allocator.addresses.node_addresses import find_reserved_node_addresses
 from allocator.addresses.pending import PendingServices, explain_no_valid_pool
 from allocator.addresses.request import read_request
+from allocator.addresses.reservations import Reservation
 from allocator.addresses.review import KeepWithoutPool, PassInput, ServiceReview
 from allocator.addresses.state import AllocatorState
 from allocator.addresses.status_write import (
@@ -103,7 +104,7 @@ class Allocator:
         self._faulty_pools: tuple[str, ...] = ()
         self._existing = ExistingAddresses(self._state)
         self._new = NewAddresses(self._state, expects_probe)
-        self._pending = PendingServices(namespace)
+        self._pending = PendingServices(namespace, self.table.reservations)
         self._to_recheck: set[str] = set()
         """The Services that the next pass must include, although they themselves have not changed."""
         self._copies: Mapping[Address, str] = {}
@@ -125,7 +126,7 @@ class Allocator:
     @property
     def next_at(self) -> float:
         """Unix time at which `reconcile` must be called even if nothing changes."""
-        return self._former.timers.next_at
+        return self._former.timers.next_at if self.has_valid_pools else inf
 
     # ---------------------------------------------------------------------- input
 
@@ -187,7 +188,7 @@ class Allocator:
         }
         self.trials.suspects &= set(self._copies.values())
 
-    def _free_skipped_addresses(self) -> None:
+    def _free_skipped_addresses(self, now: float) -> None:
         """Free the former addresses of each node that copies those of Services.  They will not return."""
         table, hosts = self.table, self.table.avoided.hosts
         if former := [
@@ -196,7 +197,7 @@ class Allocator:
             copying = {
                 node
                 for ip, node in self._copies.items()
-                if table.services_with(ip) or table.reservations_at(ip)
+                if table.services_with(ip) or any(now < each.until for each in table.reservations.at(ip))
             }
             if freed := {ip for ip in former if self._copies[ip] in copying}:
                 table.set_node_addresses({ip: host for ip, host in hosts.items() if ip not in freed})
@@ -286,23 +287,25 @@ class Allocator:
         keys = {*changed, *expired, *self._to_recheck}.difference(busy)
         self._to_recheck.clear()
         reviews = yield from self._review_existing(services, keys, this_pass)
-        yield from self._new.allocate_all(reviews.values())
+        yield from self._new.allocate_all(reviews.values(), now)
         # An allocation can free or share further addresses, so repeat until nothing changes.
         while self.table.take_may_have_free_address():
-            waiting = self._existing.restoring.union(self._pending.list_to_retry())
+            waiting = self._existing.restores.waiting.union(self._pending.list_to_retry())
             retries = [key for key in waiting if key not in reviews and key not in busy]
             reviews |= yield from self._review_existing(services, retries, this_pass)
-            yield from self._new.allocate_all(reviews.values())
+            yield from self._new.allocate_all(reviews.values(), now)
         self._is_first_pass = False
-        return (yield from self._plan_writes(reviews.values()))
+        return (yield from self._plan_writes(reviews.values(), now))
 
     def load(self, services: Mapping[str, Service], now: float) -> None:
         """Enter what the Services have, request and have had into the table, and allocate nothing."""
         for key, service in services.items():
             self._index_spec_addresses(key, service)
-        run_at_once(
-            self._review_existing(services, services, PassInput(now, self._is_first_pass, self._faulty_pools))
+        keys, this_pass = (
+            {*services, *self._former.take_expired(now)},
+            PassInput(now, True, self._faulty_pools),
         )
+        run_at_once(self._review_existing(services, keys, this_pass))
         self._is_first_pass = False
 
     def _index_spec_addresses(self, key: str, service: Service | None) -> None:
@@ -343,7 +346,7 @@ class Allocator:
         yield from self._state.for_each(reviews, self._read_request)
         yield from self._existing.decide_all(reviews, this_pass)
         yield from self._state.for_each(reviews, self._review_trial)
-        self._free_skipped_addresses()
+        self._free_skipped_addresses(this_pass.now)
         return {review.service.key: review for review in reviews}
 
     def _review_trial(self, review: ServiceReview) -> None:
@@ -371,8 +374,7 @@ class Allocator:
     def _forget(self, key: str, now: float) -> None:
         """Release the addresses of a Service that was deleted, or that another controller serves now."""
         assignment = self.table.release(key)
-        if assignment is not None:
-            self._former.reserve_lost(key, assignment.addresses, now, exclusive=False)
+        self._former.handle_absence(key, assignment.addresses if assignment else (), now)
         self.table.set_requested(key, ())
         self.table.note_if_address_freed(key, assignment)
         self.confirm_write(key)
@@ -381,10 +383,9 @@ class Allocator:
         self._state.forget_sequence_number(key)  # its place in the order in which Services got addresses
         self._existing.forget(key)
         # If the Service returns while its addresses are reserved, those that were announced get no new trial.
-        self.trials.forget(key, may_return=bool(self.table.reservations_of(key)))
-        self._former.forget(key)
+        self.trials.forget(key, may_return=bool(self.table.reservations.of(key)))
 
-    def _plan_writes(self, reviews: Iterable[ServiceReview]) -> Steps[AllocationPlan]:
+    def _plan_writes(self, reviews: Iterable[ServiceReview], now: float) -> Steps[AllocationPlan]:
         """Run stage 3: collect the writes and the new Events, and remember the pending Services."""
         writes: list[StatusWrite] = []
         new_events: list[ServiceEvent] = []
@@ -397,7 +398,7 @@ class Allocator:
                 write = self._plan_write(review)
                 if self.table.assignment_of(key) is None:
                     self._state.forget_sequence_number(key)
-            self._pending.update(review, has_reservation=bool(self.table.reservations_of(key)))
+            self._pending.update(review, now)
             review.events += self._explain_problems(review)
             new_events.extend(self.reported_events.replace_and_list_new(key, review.events))
             if write:

@@ -80,8 +80,6 @@ class AddressRequest:
     """Explains annotations that are probably mistakes."""
     refused_risk: Risk = Risk.CERTAIN
     """The Service gets no address whose risk of a conflict is this or higher, unless it names the address."""
-    spares_others: bool = False
-    """If True, the Service gets no address that another one requests or had lately."""
 
     def accepts_family(self, family: Family) -> bool:
         """Return whether the Service may have addresses of this family."""

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from allocator.addresses.assignment import Assignment
-from allocator.addresses.refusal import Refusal
+from allocator.addresses.explain.explanation import Explanation
 from allocator.addresses.request import AddressRequest
 from allocator.events import ServiceEvent
 from crier.kube.model.addresses import Address
@@ -78,7 +78,7 @@ class ServiceReview:
     """True if the Service's addresses come from that field."""
     is_evicted: bool = False
     """True if the Service loses its addresses through an edit of the pools, or its revert."""
-    refusal: Refusal | None = None
+    refusal: Explanation | None = None
     """Why the Service does not get all addresses that it needs."""
     is_deferred: bool = False
     """True if its new address is still in another Service's status.  It waits until that is rewritten."""

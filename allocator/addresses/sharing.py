@@ -15,6 +15,7 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from typing import Final
 
 from allocator.addresses.address_range import AddressRange
@@ -27,6 +28,13 @@ MAX_NAMED: Final = 10
 """Largest number of Services that one message names."""
 MAX_PORT_SETS: Final = 64
 """Largest number of entries in `_SharedAddresses.conflict_below`."""
+
+
+class Conflict(Enum):
+    """Why a Service cannot share an address with its holders."""
+
+    KEY = auto()
+    PORT = auto()
 
 
 @dataclass(slots=True)
@@ -106,29 +114,51 @@ class HolderIndex:
         namespace = "" if shares_widely else service.partition("/")[0]
         return key if key.namespace == namespace else replace(key, namespace=namespace)
 
-    def explain_sharing_conflict(
+    def find_conflict(
         self, address: Address, service: str, ports: frozenset[ServicePort], key: SharingKey
-    ) -> str:
-        """Return why the Service cannot share the address with its other holders, or "" if it can."""
+    ) -> Conflict | None:
+        """Return why the Service cannot share the address with its other holders, or None if it can."""
+        if address not in self._holders:
+            return None
+        if self._find_other_key(address, service, key) is not None:
+            return Conflict.KEY
+        return Conflict.PORT if self._list_used_ports(address, service, ports) else None
+
+    def _find_other_key(self, address: Address, service: str, key: SharingKey) -> SharingKey | None:
+        """Return a key of the address's other holders that the Service's key does not match."""
         holders = self._holders.get(address, {})
         other_holder = next((holder for name, holder in holders.items() if name != service), None)
         if other_holder is None:
-            return ""
+            return None
         scoped_key, own = self.add_namespace_to_key(address, service, key), holders.get(service)
-        # Compare the Service's key with each key of the holders.  If the only holder does not share, `_keys`
-        # has no entry, so use that holder's key.  Skip a key that only the Service itself has, because the
-        # new key replaces it.
+        # If the only holder does not share, `_keys` has no entry, so use that holder's key.  Skip a key that
+        # only the Service itself has, because the new key replaces it.
         for holder_key, count in self._keys.get(address, {other_holder.sharing_key: 1}).items():
             is_only_own = own is not None and own.sharing_key == holder_key and count == 1
             if not is_only_own and not scoped_key.matches(holder_key):
-                return self._explain_key_mismatch(address, service, scoped_key, holder_key)
-        used_ports = self._ports[address]
-        if used_ports.keys().isdisjoint(ports):
-            return ""
-        conflicts = [port for port in ports if used_ports.get(port, service) != service]
-        if not conflicts:
-            return ""
-        return f'port {min(conflicts)} is already in use on "{address}" by {used_ports[min(conflicts)]}'
+                return holder_key
+        return None
+
+    def _list_used_ports(
+        self, address: Address, service: str, ports: frozenset[ServicePort]
+    ) -> list[ServicePort]:
+        """Return those of the ports that other holders of the address use."""
+        used = self._ports.get(address, {})
+        return (
+            []
+            if used.keys().isdisjoint(ports)
+            else [port for port in ports if used.get(port, service) != service]
+        )
+
+    def explain_conflict(
+        self, address: Address, service: str, ports: frozenset[ServicePort], key: SharingKey
+    ) -> str:
+        """Return the text for the conflict that `find_conflict` has found."""
+        if (holder_key := self._find_other_key(address, service, key)) is not None:
+            scoped_key = self.add_namespace_to_key(address, service, key)
+            return self._explain_key_mismatch(address, service, scoped_key, holder_key)
+        port = min(self._list_used_ports(address, service, ports))
+        return f'port {port} is already in use on "{address}" by {self._ports[address][port]}'
 
     def _explain_key_mismatch(
         self, address: Address, service: str, key: SharingKey, holder_key: SharingKey

@@ -3,7 +3,7 @@
 `reconcile.py` changes the table, and `choose.py` searches it.  An address is in use if it is
 
 - *assigned*: a Service has it.  Further Services may share it (`sharing.py`).
-- *reserved* for the Service that lost it a few minutes ago.  If *exclusively*, only a request gets it.
+- *reserved* for the Service that lost it (`reservations.py`).
 - *requested* by a Service that cannot have it yet.
 - *pending release*: a Service has lost it, but it is still in that Service's status in the API.
 - *avoided*, because a node or another host has it, or may have it (`avoided.py`).
@@ -26,11 +26,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
-from allocator.addresses.address_range import AddressRange, make_ranges
-from allocator.addresses.assignment import Assignment, Reservation, SharingKey
+from allocator.addresses.address_range import AddressRange, Claim, make_ranges
+from allocator.addresses.assignment import Assignment, SharingKey
 from allocator.addresses.avoided import AvoidedAddresses, Risk, ServiceAddresses
 from allocator.addresses.renumber import renumber
-from allocator.addresses.sharing import HolderIndex, format_service_names
+from allocator.addresses.reservations import Kind, Reservation, ReservationIndex
+from allocator.addresses.sharing import Conflict, HolderIndex
 from allocator.steps import Steps, run_at_once
 from crier.kube.model.addresses import Address, Network, family_of_all, format_quoted_list
 from crier.kube.model.other_hosts import OtherHost
@@ -41,13 +42,11 @@ from crier.policy.node_addresses import NodeAddress
 from crier.policy.node_entries import NodeEntry
 from crier.policy.other_hosts import AddressUser
 
-MAX_RESERVATIONS: Final = 10_000
-"""Beyond this number, only exclusive reservations are added.  This limits the memory for deleted Services."""
-MAX_PER_SERVICE: Final = 10
-"""Largest number of reservations of one Service."""
 MAX_REUSE_RISK: Final = Risk.EXTERNAL_IP
 """The highest risk at which a Service still gets its former address back, or shares an assigned one: the
 address is in a podCIDR or in spec.externalIPs, but no host is known to have it."""
+_REQUESTED: Final = Kind.JUST_DELETED - 0.5
+"""The strength of a request's claim.  Only that of a Service that was just deleted is stronger."""
 
 
 class AssignmentError(ValueError):
@@ -74,14 +73,10 @@ class AllocationTable:
         """The address ranges of each pool, by its name."""
         self._ordered_ranges: dict[int, list[AddressRange]] = {4: [], 6: []}
         """The ranges of all pools, by IP version, sorted by their first address."""
-        self._reservations: dict[str, tuple[Reservation, ...]] = {}
-        """The reservations of each Service, the oldest first."""
+        self.reservations = ReservationIndex()
+        """Only `set_reservations` changes them."""
         self.requested = ServiceAddresses()
         """The addresses that Services name.  Only `set_requested` changes it."""
-        self.reservation_changes = 0
-        """Number of reservations that were made or ended."""
-        self._reservations_by_address: dict[Address, list[Reservation]] = {}
-        """If several Services have shared an address, each can have a reservation for it."""
         self.avoided = AvoidedAddresses()
         self._pod_ranges: Mapping[Network, str] = {}
         """The podCIDRs of all nodes, each with its node."""
@@ -119,11 +114,17 @@ class AllocationTable:
             counts[address_range.version] += address_range.in_use
         return Usage(counts[4], counts[6])
 
+    def find_sharing_conflict(
+        self, address: Address, service: str, ports: frozenset[ServicePort], key: SharingKey
+    ) -> Conflict | None:
+        """Return why the Service cannot share the address with the Services that have it; None if it can."""
+        return self._holders.find_conflict(address, service, ports, key)
+
     def explain_sharing_conflict(
         self, address: Address, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> str:
-        """Return why the Service cannot share the address with the Services that have it, or "" if it can."""
-        return self._holders.explain_sharing_conflict(address, service, ports, key)
+        """Return the text for the conflict that `find_sharing_conflict` has found."""
+        return self._holders.explain_conflict(address, service, ports, key)
 
     def is_dhcp_address(self, address: Address) -> bool:
         """Return whether a DHCP server has granted the address."""
@@ -139,37 +140,22 @@ class AllocationTable:
         offered = (ip for ip in entries if (owner := self._pools.pool_containing(ip)) and owner.name == pool)
         return sorted(offered, key=int)
 
-    def explain_host_or_reservation(
-        self, address: Address, service: str, tcp_ports: Iterable[int] = (), *, is_requested: bool = False
-    ) -> str:
-        """Return why a host or a reservation keeps a Service from getting the address, or "".
+    def find_host(self, address: Address, tcp_ports: Iterable[int] = ()) -> AddressUser | None:
+        """Return the host that has the address, if that keeps a Service from getting it.
 
-        `tcp_ports`: the Service's ports, if it requests the address by name.  They show whether the Service
-        is in front of the API server.
+        `tcp_ports`: the Service's ports, which show whether it is in front of the API server.
         """
-        match self.avoided.hosts.get(address):
-            case _ if address in self.avoided.node_entries:
-                pass  # a pool offers this address of a node on purpose; `refusal.py` checks the ports
-            case NodeAddress(is_former=True) as node:
-                return f'"{address}" was an address of {node} a few minutes ago, and may return there'
-            case OtherHost() as host if self._is_api_server_vip(address, host, tcp_ports):
-                pass
-            case NodeAddress() | OtherHost() as user:
-                return f'"{address}" is an address of {user}'
-        reservations = [each for each in self.reservations_at(address) if each.exclusive]
-        is_blocked = any(each.is_in_status or not is_requested for each in reservations)
-        if is_blocked and all(each.service != service for each in reservations):
-            names = format_service_names({each.service for each in reservations})
-            return f'"{address}" is reserved for {names}, which had it a few minutes ago'
-        return ""
+        host = self.avoided.hosts.get(address)
+        if host is None or address in self.avoided.node_entries:  # `refusal.py` checks a node entry's ports
+            return None
+        is_vip = isinstance(host, OtherHost) and self._is_api_server_vip(address, host, tcp_ports)
+        return None if is_vip else host
 
-    def is_meant_for_other(self, address: Address, service: str) -> bool:
-        """Return whether an address without a holder is reserved for, or requested by, other Services."""
-        if not self._reservations and not self.requested.services:
-            return False
-        claimants = {each.service for each in self.reservations_at(address)}
-        claimants.update(self.requested.services.get(address, ()))
-        return bool(claimants) and service not in claimants and address not in self._holders
+    def is_blocked(self, address: Address, service: str) -> bool:
+        """Return whether a host or a reservation keeps the address from a Service that does not name it."""
+        return bool(
+            self.find_host(address) or self.reservations.find_blocking(address, service, is_requested=False)
+        )
 
     def _is_api_server_vip(self, address: Address, host: OtherHost, tcp_ports: Iterable[int]) -> bool:
         """Return whether the address is the API server's VIP, which a Service provides on purpose.
@@ -201,13 +187,12 @@ class AllocationTable:
         key: SharingKey,
         *,
         below: Risk = Risk.CERTAIN,
-        spares_others: bool = False,
     ) -> Address | None:
         """Return the best address of the pool for a Service, of those with a risk below `below`, or None.
 
         1. The address that the Service had before.
-        2. For each base risk, from the lowest up: the first free or shareable address; else, without
-           `spares_others`, one that another Service had lately, and then one that another requests.
+        2. For each base risk, from the lowest up: the first free or shareable address; else the one with the
+           weakest `Claim`, which another Service had or requests.
         3. An avoided address, the lowest risk first.
         """
         ranges = [each for each in self._ranges.get(pool, ()) if each.version == version]
@@ -216,22 +201,25 @@ class AllocationTable:
             for address in addresses:
                 if (
                     address.version == version
-                    and self._is_available(address, pool, service, ports, key)
+                    and self.is_available(address, pool, service, ports, key)
                     and self.avoided.reason_to_avoid(address).risk <= risk
                 ):
                     return address
             return None
 
-        if former := find_available(self.list_former_addresses(service), MAX_REUSE_RISK):
+        lost = (ip for each in self.reservations.list_preferred(service) for ip in each.addresses)
+        if former := find_available(lost, MAX_REUSE_RISK):
             return former
         for risk in sorted({each.risk for each in ranges if each.risk < below}):
             for address_range in ranges:
                 if address := self._lowest_in_range(address_range, risk, service, ports, key):
                     return address
-            requested = self.requested.services
-            lost = itertools.chain(self._reservations_by_address, self._releasing_services)
-            of_others = itertools.chain((each for each in lost if each not in requested), requested)
-            if not spares_others and (last_resort := find_available(of_others, risk)):
+            # Only a `JUST_DELETED` claim can refuse a Service, and then so do all stronger ones of its range.
+            claims = [
+                (claim, each) for each in ranges if each.risk is risk and (claim := each.weakest_claim())
+            ]
+            claimed = (each.address(claim.number) for claim, each in sorted(claims))
+            if last_resort := find_available(claimed, risk):
                 return last_resort
         return find_available(_list_avoided(ranges, below), below)
 
@@ -247,7 +235,7 @@ class AllocationTable:
 
         def may_share(address: Address) -> bool:
             is_safe = self.avoided.reason_to_avoid(address).risk <= MAX_REUSE_RISK
-            return is_safe and not self.explain_host_or_reservation(address, service)
+            return is_safe and not self.is_blocked(address, service)
 
         beyond_end = address_range.end + 1
         free = address_range.lowest_free() if address_range.risk is risk else None
@@ -258,14 +246,14 @@ class AllocationTable:
             )
         return None if lowest == beyond_end else address_range.address(lowest)
 
-    def _is_available(
+    def is_available(
         self, address: Address, pool: str, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> bool:
         """Return whether the address is in the pool, and nothing keeps the Service from getting it."""
         owner = self._pools.pool_that_may_allocate(address)  # None for .0 and .255 with avoidBuggyIPs
-        if owner is None or owner.name != pool or self.explain_host_or_reservation(address, service):
+        if owner is None or owner.name != pool or self.is_blocked(address, service):
             return False
-        return not self.explain_sharing_conflict(address, service, ports, key)
+        return not self.find_sharing_conflict(address, service, ports, key)
 
     # ---------------------------------------------------------------------- writing
 
@@ -302,8 +290,10 @@ class AllocationTable:
             raise AssignmentError(f"{format_quoted_list(assignment.addresses)} is not allowed in config")
         service, ports = assignment.service, assignment.ports
         for address in assignment.addresses:
-            if conflict := self.explain_sharing_conflict(address, service, ports, assignment.sharing_key):
-                raise AssignmentError(conflict)
+            if self.find_sharing_conflict(address, service, ports, assignment.sharing_key):
+                raise AssignmentError(
+                    self.explain_sharing_conflict(address, service, ports, assignment.sharing_key)
+                )
         self.release(service)
         # In a pool that shares addresses only within a namespace, the namespace is a part of the key.
         key = self._holders.add_namespace_to_key(assignment.addresses[0], service, assignment.sharing_key)
@@ -342,14 +332,14 @@ class AllocationTable:
         self._ordered_ranges = {4: [], 6: []}
         for address_range in sorted(itertools.chain(*self._ranges.values()), key=lambda item: item.start):
             self._ordered_ranges[address_range.version].append(address_range)
-        blocked = self._reservations_by_address, self._releasing_services, self.requested.services
+        blocked = self.reservations.addresses, self._releasing_services, self.requested.services
         for address in itertools.chain(*blocked, self.avoided):
             self._update_range(address)
             yield
-        for service, reservations in tuple(self._reservations.items()):
+        for service in tuple(self.reservations.services):
             moved = (
                 replace(each, addresses=renumber(each.addresses, before, self._pools))
-                for each in reservations
+                for each in self.reservations.of(service)
             )
             self.set_reservations(service, moved)
             yield
@@ -364,52 +354,15 @@ class AllocationTable:
             yield
         return tuple(removed)
 
-    @property
-    def reservations(self) -> list[Reservation]:
-        return [each for of_service in self._reservations.values() for each in of_service]
-
-    def reservations_of(self, service: str) -> tuple[Reservation, ...]:
-        """Return the reservations of a Service, the oldest first."""
-        return self._reservations.get(service, ())
-
-    def reservations_at(self, address: Address) -> Sequence[Reservation]:
-        return self._reservations_by_address.get(address, ())
-
-    def list_former_addresses(self, service: str) -> list[Address]:
-        """Return the addresses that are reserved for a Service, the newest first."""
-        return [address for each in reversed(self.reservations_of(service)) for address in each.addresses]
-
-    def reserve(self, new: Reservation) -> None:
-        """Add a reservation.  It replaces one for the same addresses, in its place if both are exclusive."""
-        by_addresses = {each.addresses: each for each in self.reservations_of(new.service)}
-        if new.addresses not in by_addresses and len(by_addresses) >= MAX_PER_SERVICE:
-            weak = (each for each in by_addresses if not by_addresses[each].exclusive)
-            del by_addresses[next(weak, list(by_addresses)[-1])]
-        if (old := by_addresses.get(new.addresses)) and not (old.exclusive and new.exclusive):
-            del by_addresses[new.addresses]
-        if new.exclusive or len(self._reservations) < MAX_RESERVATIONS:
-            self.set_reservations(new.service, (by_addresses | {new.addresses: new}).values())
-
     def set_reservations(self, service: str, reservations: Iterable[Reservation]) -> None:
         """Replace the reservations of a Service."""
-        before, after = self._reservations.pop(service, ()), tuple(dict.fromkeys(reservations))
-        if after:
-            self._reservations[service] = after
-        if before == after:
-            return
-        self.reservation_changes += 1
-        for new in (each for each in after if each not in before):
-            for address in new.addresses:
-                self._reservations_by_address.setdefault(address, []).append(new)
+        for changed in self.reservations.put(service, reservations):
+            for address in changed.addresses:
                 self._update_range(address)
-        for ended in (each for each in before if each not in after):
-            for address in ended.addresses:
-                self._reservations_by_address[address].remove(ended)
-                if not self._reservations_by_address[address]:
-                    del self._reservations_by_address[address]
-                    self._update_range(address)
-                # If the Service has got its address back, `note_if_address_freed` decides.
-                self._may_have_free_address |= address not in self._holders
+            # If the Service has got its addresses back, `note_if_address_freed` decides.
+            if changed.kind >= Kind.JUST_DELETED and changed not in self.reservations.of(service):
+                assignment = self._assignments.get(service)
+                self._may_have_free_address |= assignment is None or assignment.addresses != changed.addresses
 
     def set_requested(self, service: str, addresses: Iterable[Address]) -> None:
         """Replace the addresses that a Service names, which other Services get last."""
@@ -532,16 +485,25 @@ class AllocationTable:
             address_range.avoided[number] = reason
         else:
             address_range.avoided.pop(number, None)
-        users = (
-            self._holders,
-            self._reservations_by_address,
-            self._releasing_services,
-            self.requested.services,
-        )
-        if is_avoided or any(address in each for each in users if each):  # hashing an address is slow
+        is_used = is_avoided or address in self._holders
+        claim = None if is_used else self._find_claim(address)
+        address_range.set_claim(number, claim if claim and claim.strength < Kind.EVICTED else None)
+        if is_used or claim:
             address_range.take(number)
         else:
             address_range.free(number)
+
+    def _find_claim(self, address: Address) -> Claim | None:
+        """Return the strongest claim on an address that has no holder."""
+        claims: list[Claim] = []
+        if reservation := self.reservations.find_strongest(address):
+            claims.append(Claim(reservation.kind, reservation.until, int(address)))
+        # Hashing an address is slow, so skip empty indexes.
+        if self.requested.services and address in self.requested.services:
+            claims.append(Claim(_REQUESTED, 0.0, int(address)))
+        if self._releasing_services and address in self._releasing_services:
+            claims.append(Claim(Kind.RELEASED, 0.0, int(address)))
+        return max(claims, default=None)
 
 
 def _list_avoided(ranges: Iterable[AddressRange], below: Risk) -> Iterator[Address]:

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from allocator.addresses.assignment import Reservation
 from allocator.addresses.reconcile import Allocator
+from allocator.addresses.reservations import Reservation
 from allocator.config.validation import DECODERS, ConfigObjects
 from crier.election.candidates import ServiceOptions
 from crier.inspect.cluster import ClusterState

@@ -20,8 +20,10 @@ from typing import Final
 
 from allocator.addresses.assignment import Assignment
 from allocator.addresses.choose import Choice, choose_addresses
+from allocator.addresses.explain.explanation import Explanation, RefusalReason
+from allocator.addresses.explain.refusals import explain
 from allocator.addresses.external import add_external_ips
-from allocator.addresses.refusal import Refusal, RefusalReason
+from allocator.addresses.refusal import Obstacle
 from allocator.addresses.request import AddressRequest, read_request
 from allocator.addresses.table import AllocationTable
 from crier.kube import resources as api
@@ -76,12 +78,7 @@ class ServiceChecker:
     def _allocate(self, source: Source, request: AddressRequest) -> None:
         """Give a Service the address or the pool that it requests, or report why it cannot have it."""
         table = self._table
-        # If no pool offers what the Service requests, `choose_addresses` refuses it with a reason for every
-        # pool.  That is slow with thousands of pools, and these reasons are not printed.  An empty table
-        # gives the refusal without them.
-        has_address = any(map(table.pools.pool_containing, request.addresses))
-        is_offered = has_address or request.wants_dhcp or request.pool in table.pools.pools
-        choice = choose_addresses(request, table if is_offered else AllocationTable())
+        choice = choose_addresses(request, table)
         if isinstance(choice, Choice):
             sharing_key = request.sharing_key
             table.assign(
@@ -93,7 +90,12 @@ class ServiceChecker:
             )
             self._report_annotations(source, warnings)
         elif choice.awaited_lease is None:  # a Service that only waits for a DHCP lease is no mistake
-            self._report_refusal(source, request, choice)
+            # If no pool has what the Service requests, the explanation has a reason for every pool.  That is
+            # slow with thousands of pools, and these reasons are not printed.  An empty table omits them.
+            is_missing = choice.obstacle in (Obstacle.UNKNOWN_POOL, Obstacle.IN_NO_POOL)
+            is_offered = not is_missing or any(map(table.pools.pool_containing, request.addresses))
+            why = explain(choice, request, table if is_offered else AllocationTable())
+            self._report_refusal(source, request, why)
 
     def _report_annotations(self, source: Source, warnings: Iterable[str]) -> None:
         for warning in warnings:
@@ -104,7 +106,7 @@ class ServiceChecker:
                 source, warning, "correct or remove the annotation", error=False, line=line
             )
 
-    def _report_refusal(self, source: Source, request: AddressRequest, refusal: Refusal) -> None:
+    def _report_refusal(self, source: Source, request: AddressRequest, refusal: Explanation) -> None:
         """Report why a Service gets no address.  It is only a warning if other files can change that."""
         error = True
         # The requested pool or address is not in the input.  If the input has no pools, or an unreadable one,

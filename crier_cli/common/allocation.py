@@ -8,8 +8,8 @@ from itertools import groupby
 from typing import Final, Literal
 
 from allocator.addresses.address_range import AddressRange
-from allocator.addresses.assignment import Reservation
 from allocator.addresses.reconcile import Allocator
+from allocator.addresses.reservations import Reservation
 from allocator.addresses.table import AllocationTable
 from allocator.steps import run_at_once
 from crier.diagnosis.observer import read_node_entries
@@ -38,7 +38,7 @@ class RangeLine:
     state: Literal["held", "reserved", "requested", "skipped", "free"]
     """Services get a `free` address before any other."""
     services: tuple[str, ...] = ()
-    """The Services that hold them, had them lately, or request them."""
+    """The Services that hold them, had them, or request them."""
     why: str = ""
     """Why they are skipped; for free ones, the exceptions."""
     until: float = 0.0
@@ -67,7 +67,9 @@ def load_table(cluster: ClusterState, reservations: Iterable[Reservation]) -> Al
     return allocator.table
 
 
-def list_ranges(table: AllocationTable, pool: str, only: Address | None = None) -> Iterator[RangeLine]:
+def list_ranges(
+    table: AllocationTable, pool: str, now: float, only: Address | None = None
+) -> Iterator[RangeLine]:
     """Yield the state of all addresses of a pool, or of only one."""
     for part in table.ranges_of(pool):
         spans = _split(part, part.list_taken())
@@ -77,10 +79,16 @@ def list_ranges(table: AllocationTable, pool: str, only: Address | None = None) 
                 if only.version == part.version and part.start <= int(only) <= part.end
                 else []
             )
-        lines = (_describe(table, part, *span) for span in spans)
+        lines = (_describe(table, part, *span, now) for span in spans)
         for _, group in groupby(lines, key=lambda each: (each.state, each.services, each.why, each.until)):
             first, *others = group
             yield replace(first, last=others[-1].last) if others else first
+
+
+def count_free(table: AllocationTable, part: AddressRange, now: float) -> int:
+    """Return the number of free addresses of a range, with those whose reservation is only a memory."""
+    remembered = (_describe(table, part, number, number, now) for number in part.list_claimed())
+    return part.count_free() + sum(each.state == "free" for each in remembered)
 
 
 def _split(part: AddressRange, taken: Iterable[int]) -> Iterator[tuple[int, int]]:
@@ -95,18 +103,22 @@ def _split(part: AddressRange, taken: Iterable[int]) -> Iterator[tuple[int, int]
         yield position, part.end
 
 
-def _describe(table: AllocationTable, part: AddressRange, first: int, last: int) -> RangeLine:
+def _describe(table: AllocationTable, part: AddressRange, first: int, last: int, now: float) -> RangeLine:
     address = part.address(first)
     span = str(address), str(part.address(last))
     if holders := table.services_with(address) or table.list_releasing(address):
         return RangeLine(*span, "held", holders)
     if requesters := table.requested.services.get(address):
         return RangeLine(*span, "requested", tuple(sorted(requesters)))
-    if reserved := table.reservations_at(address):
-        services = tuple(sorted({each.service for each in reserved}))
-        return RangeLine(*span, "reserved", services, until=max(each.until for each in reserved))
+    reservations = list(table.reservations.at(address))
+    if recent := [each for each in reservations if now < each.until]:
+        services = tuple(sorted({each.service for each in recent}))
+        return RangeLine(*span, "reserved", services, until=max(each.until for each in recent))
     if why := table.avoided.reason_to_avoid(address).what:
         return RangeLine(*span, "skipped", why=why)
     if first == last and table.pools.pool_that_may_allocate(address) is None:
         return RangeLine(*span, "skipped", why="avoidBuggyIPs")
+    if reservations:
+        services = tuple(sorted({each.service for each in reservations}))
+        return RangeLine(*span, "free", services, "had it, so others get it last")
     return RangeLine(*span, "free", why="except .0 and .255" if part.skip_buggy and first < last else "")

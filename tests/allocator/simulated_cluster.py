@@ -9,9 +9,15 @@ from typing import Any, Self
 
 import msgspec
 
+from allocator.addresses.choose import choose_addresses
+from allocator.addresses.explain.explanation import Explanation
+from allocator.addresses.explain.refusals import explain
 from allocator.addresses.former import ANNOTATION
 from allocator.addresses.reconcile import AllocationPlan, Allocator, NamespaceLabels
+from allocator.addresses.refusal import Refusal
+from allocator.addresses.request import read_request
 from allocator.addresses.status_write import StatusWrite, addresses_in_status
+from allocator.addresses.table import AllocationTable
 from allocator.events import ServiceEvent
 from allocator.placement.placement import Placement
 from allocator.steps import run_at_once
@@ -75,6 +81,14 @@ def service(name: str, family: str = "v4", *ingress: str, **fields: Any) -> Serv
         resource_version="1",
     )
     return replace(base, **fields)
+
+
+def explain_refusal(service: Service, table: AllocationTable) -> Explanation:
+    """Return why a Service gets no address from the table."""
+    request = read_request(service, namespace_labels={})
+    refusal = choose_addresses(request, table)
+    assert isinstance(refusal, Refusal)
+    return explain(refusal, request, table)
 
 
 @dataclass

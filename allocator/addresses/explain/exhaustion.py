@@ -6,18 +6,20 @@ entry `::200-::250`), or offer only a node's own address (a *node entry*) whose 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from allocator.addresses.refusal import (
+from allocator.addresses.choose import group_automatic_pools, list_candidate_pools
+from allocator.addresses.explain.explanation import Explanation, RefusalReason
+from allocator.addresses.explain.in_use import (
     ANOTHER_ADDRESS,
     ANOTHER_PORT_THAN_NODE,
-    Refusal,
-    RefusalReason,
-    check_new_addresses,
-    explain_pool_exclusion,
+    describe_host,
+    describe_reservation,
+    explain_in_use,
 )
+from allocator.addresses.refusal import Obstacle, Refusal, check_new_addresses, explain_pool_exclusion
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.table import AllocationTable
 from allocator.events import NO_POOL
@@ -41,38 +43,34 @@ class _Advice(NamedTuple):
     """Empty if the user must edit the Service."""
 
 
-def refuse_exhausted(pool: Pool, family: Family) -> Refusal:
-    """Return the refusal for a Service that can only use this pool, which has no free address."""
+def explain_exhausted(pool: Pool, family: Family) -> Explanation:
+    """Explain that the only pool that a Service can use has no free address."""
     text, shortage = _describe_exhaustion(pool, family), _explain_shortage(pool, family)
     skipped_pools = ((pool.name, shortage),) if shortage != text else ()
     hint = PROVIDE_PREFIX if _lacks_prefix(pool, family) else ""
-    return Refusal(RefusalReason.EXHAUSTED, text, skipped_pools, hint, pool.name)
+    return Explanation(RefusalReason.EXHAUSTED, text, skipped_pools, hint, pool.name)
 
 
-def refuse_named_pool(pool: Pool, request: AddressRequest, table: AllocationTable) -> Refusal:
-    """Return the refusal for a Service whose annotation names this pool."""
+def explain_named_pool(pool: Pool, request: AddressRequest, table: AllocationTable) -> Explanation:
+    """Explain that the pool that the Service's annotation names has no address for it."""
     advice = _advise_on_node_entries([pool], request, table) or _advise_on_full_pool(pool, request)
     refusal = replace(
-        refuse_exhausted(pool, request.family), hint=advice.hint, faulty_pool=advice.pool_to_edit
+        explain_exhausted(pool, request.family), hint=advice.hint, faulty_pool=advice.pool_to_edit
     )
     obstacle = _explain_blocked_pool(pool, request, table)
     return replace(refusal, pools=((pool.name, obstacle),)) if obstacle else refusal
 
 
-def refuse_all_pools(
-    pools: Sequence[Pool],
-    usable: Sequence[Pool],
-    why_skipped: Mapping[str, str],
-    request: AddressRequest,
-    table: AllocationTable,
-) -> Refusal:
-    """Return the refusal with a reason for each pool.  The `usable` ones are full, the others skipped."""
-    reasons = dict(why_skipped)
+def explain_all_pools(request: AddressRequest, table: AllocationTable) -> Explanation:
+    """Give a reason for each pool: it excludes the Service, or it is full."""
+    pools = list_candidate_pools(request, table)
+    usable = [pool for group in group_automatic_pools(request, table) for pool in group]
+    reasons = {pool.name: explain_pool_exclusion(pool, request) or "autoAssign is false" for pool in pools}
     for pool in usable:
         why_blocked = _explain_blocked_pool(pool, request, table)
         reasons[pool.name] = why_blocked or _explain_shortage(pool, request.family)
     advice = _advise_on_node_entries(usable, request, table) or _advise_on_pools(pools, usable, request)
-    return Refusal(RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(reasons.items())), *advice)
+    return Explanation(RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(reasons.items())), *advice)
 
 
 def _explain_shortage(pool: Pool, family: Family) -> str:
@@ -83,27 +81,26 @@ def _explain_shortage(pool: Pool, family: Family) -> str:
 
 def _explain_blocked_pool(pool: Pool, request: AddressRequest, table: AllocationTable) -> str:
     """Return why a pool's addresses are not free although no Service has them, or ""."""
-    if node_entry_refusal := _refuse_node_entries([pool], request, table):
+    if node_entry_refusal := _explain_node_entries([pool], request, table):
         return node_entry_refusal.text
-    is_one_address = len(pool.networks) == 1 and pool.networks[0].num_addresses == 1
-    if is_one_address and (
-        obstacle := table.explain_host_or_reservation(pool.networks[0].network_address, request.service)
-    ):
-        return obstacle
+    if len(pool.networks) == 1 and pool.networks[0].num_addresses == 1:
+        address = pool.networks[0].network_address
+        if obstacle := describe_host(address, table) or describe_reservation(address, request, table)[0]:
+            return obstacle
     if _has_versions(pool, request.family) and (skipped := table.describe_address_of_host(pool)):
         return f"{_describe_exhaustion(pool, request.family)}, and {skipped}"
     return ""
 
 
-def _refuse_node_entries(
+def _explain_node_entries(
     pools: Iterable[Pool], request: AddressRequest, table: AllocationTable
-) -> Refusal | None:
+) -> Explanation | None:
     """Return why the Service does not get the first of the nodes' addresses that these pools offer."""
     for pool in pools:
         for address in table.list_node_entries(pool.name, request.family.versions):
             checked = check_new_addresses((address,), request, table)
-            if isinstance(checked, Refusal):
-                return replace(checked, faulty_pool=pool.name)
+            if isinstance(checked, Refusal) and checked.obstacle is not Obstacle.IN_NO_POOL:
+                return replace(explain_in_use(checked, request, table), faulty_pool=pool.name)
     return None
 
 
@@ -132,7 +129,7 @@ def _advise_on_full_pool(pool: Pool, request: AddressRequest) -> _Advice:
 def _advise_on_node_entries(
     pools: Iterable[Pool], request: AddressRequest, table: AllocationTable
 ) -> _Advice | None:
-    refusal = _refuse_node_entries(pools, request, table)
+    refusal = _explain_node_entries(pools, request, table)
     if refusal is None:
         return None
     if refusal.hint == ANOTHER_PORT_THAN_NODE:  # the node needs the port

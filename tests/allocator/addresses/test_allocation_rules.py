@@ -7,7 +7,7 @@ these addresses in its status, which `cluster.ips(name)` reads.  `annotate` requ
 `set_faulty_pools` marks pools as invalid until the next `set_pools`.
 
 If a pool is removed, its Services keep their addresses for `POOL_REMOVAL_GRACE_PERIOD`.  A lost address stays
-*reserved* for `RESERVATION_DURATION` (600 s): exclusively if its pool was removed (stored in `ANNOTATION`),
+*reserved* for `RESERVATION_DURATION` (600 s): protected if its pool was removed (stored in `ANNOTATION`),
 and otherwise only while other addresses are free (stored in a Lease).  Another Service gets it only after it
 has left the old status.
 """
@@ -21,26 +21,32 @@ from typing import Any
 
 import pytest
 
-from allocator.addresses.assignment import NO_KEY, Assignment, Reservation, SharingKey
-from allocator.addresses.choose import choose_addresses
+from allocator.addresses.assignment import NO_KEY, Assignment, SharingKey
 from allocator.addresses.former import (
     ANNOTATION,
+    MAX_PER_SERVICE,
     POOL_REMOVAL_GRACE_PERIOD,
     RESERVATION_DURATION,
     format_former,
 )
 from allocator.addresses.reconcile import Allocator
-from allocator.addresses.refusal import Refusal
-from allocator.addresses.request import read_request
+from allocator.addresses.reservations import Kind, Reservation
 from allocator.addresses.sharing import MAX_NAMED
 from allocator.addresses.table import AllocationTable, AssignmentError
 from allocator.events import NO_POOL
 from crier.kube.model.addresses import Address
-from crier.kube.model.annotations import ALLOCATED_FROM
+from crier.kube.model.annotations import ALLOCATED_FROM, MAX_TEXT
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.service import Service, ServicePort
 from crier.policy.node_addresses import NodeAddress
-from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
+from tests.allocator.simulated_cluster import (
+    SimulatedCluster,
+    explain_refusal,
+    pool,
+    pools,
+    service,
+    simulate,
+)
 
 MAIN_0, MAIN_1, OTHER_0, IPV6_0 = "192.0.2.0", "192.0.2.1", "198.51.100.0", "2001:db8::"
 MAIN, OTHER = pool("main", "192.0.2.0/30"), pool("other", "198.51.100.0/30")
@@ -192,30 +198,28 @@ def test_a_service_that_has_moved_on_request_does_not_move_back() -> None:
 
 @pytest.mark.parametrize(
     ("seconds_left", "expected_seconds"),
-    [(-1, 0), (0, 0), (100, 100), (RESERVATION_DURATION + 30, RESERVATION_DURATION)],
+    [(-1, -1), (0, 0), (100, 100), (RESERVATION_DURATION + 30, RESERVATION_DURATION)],
 )
 @pytest.mark.parametrize("source", ["lease", "annotation"])
-def test_a_restart_does_not_prolong_a_reservation(
+def test_a_restart_does_not_prolong_a_protection(
     source: str, seconds_left: float, expected_seconds: float
 ) -> None:
     cluster, addresses = SimulatedCluster(), (ip_address(MAIN_0),)
     until = cluster.now + seconds_left
+    annotations = {ANNOTATION: format_former(addresses, until)} if source == "annotation" else {}
     if source == "lease":
         cluster.allocator.restore_reservations(
-            [Reservation("default/a", addresses, until, exclusive=False)], cluster.now
+            [Reservation("default/a", addresses, until, Kind.DELETED)], cluster.now
         )
-    else:
-        cluster.put(service("a", "v4", OTHER_0, annotations={ANNOTATION: format_former(addresses, until)}))
-    restored = cluster.set_pools(OTHER).settle().allocator.table.reservations
-    expected = Reservation(
-        "default/a", addresses, cluster.now + expected_seconds, exclusive=source == "annotation"
-    )
-    assert restored == ([expected] if expected_seconds else [])
+    cluster.put(service("a", "v4", OTHER_0, annotations=annotations))
+    (restored,) = cluster.set_pools(OTHER).settle().allocator.table.reservations
+    assert (restored.addresses, restored.until) == (addresses, cluster.now + expected_seconds)
+    assert restored.kind.is_protected == (source == "annotation" and seconds_left > 0)
 
 
 def test_the_annotation_counts_more_than_the_lease() -> None:
     cluster = after_pool_removal().restart()
-    stored = Reservation("default/a", (ip_address(MAIN_1),), cluster.now + 9, exclusive=False)
+    stored = Reservation("default/a", (ip_address(MAIN_1),), cluster.now + 9, kind=Kind.RELEASED)
     cluster.allocator.restore_reservations([stored], cluster.now)
     assert cluster.settle().set_pools(MAIN, OTHER).settle().ips("a") == (MAIN_0,)
 
@@ -231,17 +235,22 @@ def test_a_user_cannot_reserve_addresses(addresses: tuple[str, ...], is_running:
     assert (cluster.ips("a"), cluster.ips("b")) == ((OTHER_0,), (MAIN_0,))
 
 
-def test_the_limit_on_reservations_spares_those_of_removed_pools(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("allocator.addresses.table.MAX_RESERVATIONS", 1)
-    table = AllocationTable()
-    for name in "abc":
-        # 1.0 is the time at which it ends.  An exclusive reservation is that of a removed pool.
-        table.reserve(Reservation(name, (ip_address(MAIN_0),), 1.0, exclusive=name == "c"))
-    assert [each.service for each in table.reservations] == ["a", "c"]  # at the limit, b is not recorded
-    changes = table.reservation_changes
-    table.set_reservations("b", ())
-    table.set_reservations("a", ())
-    assert table.reservation_changes == changes + 1, "the Lease is written only after a change"
+def test_only_the_last_deleted_services_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("allocator.addresses.former.MAX_DELETED", 1)
+    cluster = simulate([MAIN], *map(service, "abcd")).settle().change("a", type="ClusterIP").settle()
+    cluster.delete("b").settle().put(service("b", type="ClusterIP")).settle()
+    cluster.delete("c").settle().delete("d").settle()
+    assert sorted(cluster.allocator.table.reservations.services) == ["default/a", "default/b", "default/d"]
+
+
+def test_a_service_remembers_only_its_last_addresses_and_its_annotation_stays_readable() -> None:
+    cluster = simulate([], service("a", "dual"))
+    for number in range(MAX_PER_SERVICE + 5):
+        cluster.set_pools(pool("p", f"192.0.2.{number}/32", f"2001:db8:1111:2222::{number}/128")).wait(3600)
+    assert len(cluster.allocator.table.reservations.of("default/a")) == MAX_PER_SERVICE
+    text = cluster.services["default/a"].annotations[ANNOTATION]
+    assert len(text) <= MAX_TEXT
+    assert text.split(";")[-1].startswith(f"192.0.2.{MAX_PER_SERVICE + 3},")
 
 
 # ---------------------------------------------------------------------------------------------- conflicts
@@ -484,14 +493,11 @@ def test_a_service_with_a_sharing_key_learns_what_sharing_needs(named: dict[str,
 def test_a_pool_of_only_a_nodes_address_says_so(named: dict[str, str]) -> None:
     table = AllocationTable(pools(pool("main", f"{MAIN_0}/32")))
     table.set_node_addresses({ip_address(MAIN_0): NodeAddress("n1")})
-    assert "is an address of node n1" in str(
-        choose_addresses(read_request(service("a", annotations=named), {}), table)
-    )
+    assert "is an address of node n1" in str(explain_refusal(service("a", annotations=named), table))
 
 
 def test_without_pools_the_remedy_is_to_create_one() -> None:
-    refusal = choose_addresses(read_request(service("a"), {}), AllocationTable())
-    assert isinstance(refusal, Refusal)
+    refusal = explain_refusal(service("a"), AllocationTable())
     assert str(refusal.find_remedy("default/a", "metallb-system")) == NO_POOL
 
 
@@ -552,26 +558,25 @@ def test_the_table_finds_the_same_address_as_a_search_through_the_whole_pool(see
             case 0:
                 table.release(name)
             case 1:
-                table.reserve(Reservation(name, (address,), 1.0, exclusive=rng.random() < 0.5))
+                table.set_reservations(name, [Reservation(name, (address,), 1.0, rng.choice(list(Kind)))])
             case 2 | 3:
                 table.set_reservations(name, ())
             case 4:
                 table.set_node_addresses({address: NodeAddress("node")})
             case 5 if rng.random() < 0.3:
                 assert table.configure(configured) == ()
-            case 6 | 7 | 8 if address in addresses and not table.explain_sharing_conflict(
+            case 6 | 7 | 8 if address in addresses and not table.find_sharing_conflict(
                 address, name, used, key
             ):
                 table.assign(Assignment(name, "main", (address,), used, key))
         held = {each.addresses[0] for each in table.assignments.values()}
         assert table.usage("main").ipv4 == len(held)
         reserved = {each.addresses[0] for each in table.reservations}
-        # Leave out a node's address, exclusive reservations, and addresses whose holders cannot share.
+        # Leave out a node's address, protected reservations, and addresses whose holders cannot share.
         possible = [
             each
             for each in addresses
-            if not table.explain_host_or_reservation(each, "new")
-            and not table.explain_sharing_conflict(each, "new", used, key)
+            if not table.is_blocked(each, "new") and not table.find_sharing_conflict(each, "new", used, key)
         ]
         best = [each for each in possible if each in held or each not in reserved]  # reserved ones come last
         lowest = table.find_best_address("main", 4, "new", used, key)

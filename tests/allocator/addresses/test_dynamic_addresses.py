@@ -13,7 +13,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from allocator.addresses.exhaustion import NO_PREFIX, PROVIDE_PREFIX
+from allocator.addresses.explain.exhaustion import NO_PREFIX, PROVIDE_PREFIX
 from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD
 from allocator.addresses.reconcile import Allocator
 from crier.kube.model.dynamic_pools import DynamicState
@@ -140,7 +140,7 @@ def test_the_trial_of_a_taken_lease_is_suspended_until_the_host_leaves_or_dhcp_g
 
 def test_the_address_reserved_for_a_deleted_service_follows_its_lease():
     cluster = use(SimulatedCluster().put(lb()), DHCP, s=LEASE).delete("s").settle()
-    assert use(cluster, DHCP, s=NEXT).allocator.table.reservations_of(S)[0].addresses == (ip_address(NEXT),)
+    assert use(cluster, DHCP, s=NEXT).allocator.table.reservations.of(S)[0].addresses == (ip_address(NEXT),)
 
 
 def test_a_service_keeps_addresses_outside_its_pool_only_while_the_prefix_is_unknown():

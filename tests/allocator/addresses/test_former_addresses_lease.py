@@ -13,9 +13,9 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from allocator.addresses.assignment import Reservation
 from allocator.addresses.former import ANNOTATION
 from allocator.addresses.former_lease import MAX_STORED, NAME, decode, encode
+from allocator.addresses.reservations import Kind, Reservation
 from crier.kube.model.wire import MetaWire, decode_meta
 from crier.kube.resources import LEASES, SERVICES
 from crier.kube.watch import Mirror, watch
@@ -54,9 +54,7 @@ def find_stored(leases: Mirror[MetaWire]) -> str:
 
 def test_the_newest_reservations_are_stored() -> None:
     oldest_first = [
-        # The Service, its addresses and the end.  Not `exclusive`: others get them if no address is left.
-        Reservation(f"n/s{n}", (ip_address("192.0.2.1"),), 1e9 + n, exclusive=False)
-        for n in range(2000)
+        Reservation(f"n/s{n}", (ip_address("192.0.2.1"),), 1e9 + n, Kind.DELETED) for n in range(2000)
     ]
     assert list(decode(encode(oldest_first))) == oldest_first[::-1][:MAX_STORED]
 

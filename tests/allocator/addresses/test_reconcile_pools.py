@@ -18,7 +18,7 @@ from dataclasses import replace
 
 import pytest
 
-from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION
+from allocator.addresses.former import DELETION_GRACE_PERIOD, POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION
 from allocator.steps import run_at_once
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.pool import PoolObject
@@ -44,7 +44,7 @@ def test_a_free_address_goes_to_the_oldest_waiting_service(how: str) -> None:
             cluster.change("a", type="ClusterIP")
         case "class":
             cluster.change("a", load_balancer_class="other", ingress_ips=())
-    cluster.settle()
+    cluster.wait(0 if how == "retype" else DELETION_GRACE_PERIOD)
     assert [cluster.ips(name) for name in "bcd"] == [("192.0.2.1",), ("192.0.2.0",), ()]
 
 

@@ -1,7 +1,7 @@
 """Tests that the remedy for a refused address fits the cause.
 
 A *remedy* is the advice in the Event; each constant, and the value of each `RefusalReason`, is one such
-sentence.  `choose_addresses` returns a `Refusal` if the Service cannot get the `wanted` address.  In the
+sentence.  `explain_refusal` says why the Service cannot get the `wanted` address.  In the
 allocation table, 192.0.2.7 is in use with the sharing key "k" and the same port, 192.0.2.8 is reserved for
 another Service, and the pool avoids addresses that end in .255.
 """
@@ -12,25 +12,18 @@ from dataclasses import replace
 
 import pytest
 
-from allocator.addresses.assignment import Assignment, Reservation, SharingKey
-from allocator.addresses.choose import choose_addresses
-from allocator.addresses.refusal import (
-    ANOTHER_ADDRESS,
-    ANOTHER_PORT,
-    ANOTHER_PORT_THAN_NODE,
-    BUGGY_ADDRESS,
-    ONE_POOL,
-    Refusal,
-    RefusalReason,
-)
-from allocator.addresses.request import read_request
+from allocator.addresses.assignment import Assignment, SharingKey
+from allocator.addresses.explain.explanation import RefusalReason
+from allocator.addresses.explain.in_use import ANOTHER_ADDRESS, ANOTHER_PORT, ANOTHER_PORT_THAN_NODE
+from allocator.addresses.explain.refusals import BUGGY_ADDRESS, ONE_POOL
+from allocator.addresses.reservations import Kind, Reservation
 from allocator.addresses.table import AllocationTable
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.other_hosts import OtherHost, Role
 from crier.kube.model.service import Service, ServicePort
 from crier.policy.node_entries import NodeEntry
 from tests.allocator.service_cases import lb
-from tests.allocator.simulated_cluster import pool, pools
+from tests.allocator.simulated_cluster import explain_refusal, pool, pools
 
 HTTP = ServicePort("TCP", 80)
 
@@ -52,8 +45,8 @@ def test_the_remedy_for_a_requested_address(wanted: str, key: str, remedy: str) 
     table.assign(
         Assignment("a/other", "four", (parse_address("192.0.2.7"),), frozenset({HTTP}), SharingKey("k"))
     )
-    table.reserve(
-        Reservation("a/former", (parse_address("192.0.2.8"),), 1.0, exclusive=True, is_in_status=True)
+    table.set_reservations(
+        "a/former", [Reservation("a/former", (parse_address("192.0.2.8"),), 1.0, kind=Kind.HELD)]
     )
     table.set_requested("a/other", [parse_address("192.0.2.7")])
     service = Service(
@@ -65,8 +58,7 @@ def test_the_remedy_for_a_requested_address(wanted: str, key: str, remedy: str) 
         ports=(HTTP,),
         annotations={"metallb.io/loadBalancerIPs": wanted, "metallb.io/allow-shared-ip": key},
     )
-    refusal = choose_addresses(read_request(service, {}), table)  # {}: the namespace's labels
-    assert isinstance(refusal, Refusal)
+    refusal = explain_refusal(service, table)
     assert refusal.find_remedy("a/web", "metallb-system").words == remedy
 
 
@@ -99,6 +91,6 @@ def test_a_full_pool_explains_the_addresses_of_hosts(entries, family, why, remed
     asked = lb(family, pool="p")  # a Service with port 80 that requests the pool
     # Only a Service that shares has its ports in `ports`.
     for each in (asked, replace(asked, ports=(), unshared_ports=(HTTP,))):
-        refusal = choose_addresses(read_request(each, {}), table)
+        refusal = explain_refusal(each, table)
         assert dict(refusal.pools)["p"].startswith(why)
         assert refusal.find_remedy("a/web", "metallb-system").words.startswith(remedy)

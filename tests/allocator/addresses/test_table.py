@@ -18,8 +18,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from allocator.addresses.address_range import AddressRange, make_ranges
-from allocator.addresses.assignment import NO_KEY, Assignment, Reservation, SharingKey
+from allocator.addresses.assignment import NO_KEY, Assignment, SharingKey
 from allocator.addresses.avoided import Risk
+from allocator.addresses.reservations import Kind, Reservation
 from allocator.addresses.table import AllocationTable, AssignmentError, ServicePort
 from allocator.status.document import MAX_INT64, pool_capacity
 from tests.allocator.simulated_cluster import pool, pools
@@ -236,8 +237,8 @@ def test_waiting_services_are_retried_only_after_a_change_that_may_help(change, 
     table = AllocationTable(pools(pool("p", "192.0.2.0/24")))
     table.assign(HELD)
     table.assign(assignment("unshared", "192.0.2.2"))
-    table.reserve(Reservation("a", HELD.addresses, until=1.0, exclusive=False))
-    assert (table.reservation_changes, table.take_may_have_free_address()) == (1, True)  # as the pool is new
+    table.set_reservations("a", [Reservation("a", HELD.addresses, until=1.0, kind=Kind.RELEASED)])
+    assert (table.reservations.changes, table.take_may_have_free_address()) == (1, True)  # as the pool is new
     change(table)
     assert table.take_may_have_free_address() == may_help  # "retry now"; each call resets the flag
 
@@ -248,8 +249,8 @@ def test_the_new_key_of_a_sharer_must_match_only_the_keys_of_the_others() -> Non
     for name in "ab":
         key = SharingKey("k", backend=name, any_backend=True)
         table.assign(assignment(name, "192.0.2.1", key=key, ports=NO_PORTS))  # the address of `HELD`
-    assert not table.explain_sharing_conflict(*HELD.addresses, "a", NO_PORTS, SharingKey("k", backend="b"))
-    assert table.explain_sharing_conflict(*HELD.addresses, "a", NO_PORTS, SharingKey("k", backend="a"))
+    assert not table.find_sharing_conflict(*HELD.addresses, "a", NO_PORTS, SharingKey("k", backend="b"))
+    assert table.find_sharing_conflict(*HELD.addresses, "a", NO_PORTS, SharingKey("k", backend="a"))
 
 
 def test_a_search_does_not_find_the_same_port_conflicts_again() -> None:

@@ -1,17 +1,23 @@
-"""Tests the order: the holder, a Service that requests the address, the one that had it lately, anybody.
+"""Tests the order: the holder, a Service that requests the address, the one that had it, anybody.
 
 `simulate(pools, *services)` gives the allocator a simulated API server.  `lan(first, last)` is a pool with
 these hosts of 192.0.2.0/24, and `hosts(cluster)` the last byte of each Service's address.
 """
 
+import itertools
 import random
+from collections import defaultdict
 from ipaddress import ip_address
 
 import pytest
 
+from allocator.addresses.former import ANNOTATION, DELETION_GRACE_PERIOD, REPAIR_WINDOW
 from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD as GRACE
 from allocator.addresses.former_lease import decode, encode
+from crier.kube.model.service import ServicePort
 from tests.allocator.simulated_cluster import key, pool, service, simulate
+
+HOURS = 5 * 3600
 
 
 def lan(first, last, name="lan", **spec):
@@ -24,7 +30,7 @@ def hosts(cluster):
 
 def restart(cluster):
     """Restart the controller with what its Lease has stored."""
-    stored = encode(each for each in cluster.allocator.table.reservations if not each.exclusive)
+    stored = encode(each for each in cluster.allocator.table.reservations if not each.kind.is_involuntary)
     cluster.restart().allocator.restore_reservations(decode(stored), cluster.now)
     return cluster
 
@@ -83,12 +89,107 @@ def test_a_new_pool_serves_requests_before_older_services():
     assert hosts(simulate([], *waiting).settle().set_pools(lan(1, 1)).settle()) == {"dns": 1}
 
 
-def test_an_automatic_choice_takes_free_then_lately_held_then_requested_addresses_of_all_pools():
+def test_an_automatic_choice_takes_free_then_former_then_requested_addresses_before_the_next_pool():
     refused = service("refused", "dual", load_balancer_ip="192.0.2.1")  # it lacks an IPv6 address
-    cluster = simulate([lan(1, 2), lan(3, 3, "later")], refused, service("gone")).settle().delete("gone")
-    for name in "abc":
+    had = service("retyped", "v4", "192.0.2.2"), service("gone", "v4", "192.0.2.3")
+    cluster = simulate([lan(1, 4), lan(5, 5, "later")], refused, *had).settle()
+    cluster.change("retyped", type="ClusterIP").wait(HOURS).delete("gone").wait(DELETION_GRACE_PERIOD)
+    for name in "abcde":
         cluster.put(service(name)).settle()
-    assert hosts(cluster) == {"a": 3, "b": 2, "c": 1}
+    assert hosts(cluster) == {"a": 4, "b": 3, "c": 2, "d": 1, "e": 5}
+
+
+@pytest.mark.parametrize("seconds", [0, 20, HOURS])
+@pytest.mark.parametrize("deleted", [True, False], ids=["deleted", "no load balancer"])
+def test_the_memory_of_another_service_does_not_change_the_pool(deleted, seconds):
+    own = lan(9, 9, "own", serviceAllocation={"priority": 10, "namespaces": ["default"]})
+    cluster = simulate([lan(1, 5), own], service("first")).settle()
+    (cluster.delete("first") if deleted else cluster.change("first", type="ClusterIP")).wait(seconds)
+    assert hosts(cluster.put(service("second")).settle()) == {"second": 9}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("edits", [[], *EDITS.values()], ids=["only deleted", *EDITS])
+def test_a_late_repair_restores_each_address(edits, restarts):
+    cluster = three_services()
+    before = hosts(cluster)
+    for edit in edits:
+        cluster.set_pools(edit).wait(GRACE + 4)
+    cluster.set_pools().wait(HOURS).put(service("older", created=""))
+    (restart(cluster) if restarts else cluster).settle()
+    assert hosts(cluster.set_pools(lan(1, 60)).settle()).items() > before.items()
+
+
+def test_a_late_repair_moves_no_working_service():
+    cluster = three_services().set_pools(lan(11, 13)).wait(HOURS)
+    interim = hosts(cluster)
+    assert hosts(cluster.set_pools(lan(1, 13)).wait(HOURS)) == interim
+    cluster.set_pools().wait(HOURS)
+    assert hosts(cluster.set_pools(lan(1, 13)).settle()) == interim, "clients have used these for hours"
+
+
+@pytest.mark.parametrize(("seconds", "host"), [(1, 3), (REPAIR_WINDOW, 11)])
+def test_pools_that_are_created_one_after_the_other_are_one_repair(seconds, host):
+    cluster = three_services().set_pools().wait(HOURS).set_pools(lan(11, 13, "first")).wait(seconds)
+    assert hosts(cluster.set_pools(lan(11, 13, "first"), lan(1, 3)).settle())["p"] == host
+
+
+def test_an_address_returns_to_the_service_that_has_lost_it_last():
+    first = service("a", "v4", "192.0.2.2", created="1")
+    cluster = simulate([lan(1, 3)], first, service("c", "v4", "192.0.2.1", created="2")).settle()
+    cluster.set_pools().wait(HOURS).put(service("b", created="3", load_balancer_ip="192.0.2.2"))
+    cluster.set_pools(lan(2, 2)).settle().change("b", load_balancer_ip="").settle().set_pools().wait(HOURS)
+    assert hosts(cluster.set_pools(lan(1, 2)).settle()) == {"b": 2, "c": 1}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_service_that_is_a_load_balancer_again_after_hours_has_its_address(restarts):
+    cluster = simulate([lan(1, 3)], service("a", "v4", "192.0.2.2")).settle()
+    cluster.change("a", type="ClusterIP").wait(HOURS)
+    (restart(cluster) if restarts else cluster).put(service("b"), service("c")).wait(HOURS)
+    assert hosts(cluster.change("a", type="LoadBalancer").settle()) == {"a": 2, "b": 1, "c": 3}
+
+
+def test_a_service_that_is_replaced_while_it_waits_for_the_repair_keeps_its_memory():
+    cluster = three_services().set_pools().wait(HOURS).delete("p").settle().put(service("p")).wait(HOURS)
+    assert hosts(cluster.set_pools(lan(1, 9)).settle())["p"] == 3
+
+
+def test_a_late_repair_of_a_pool_without_auto_assign_restores_its_addresses():
+    manual = lan(1, 3, autoAssign=False)
+    cluster = three_services().set_pools(manual).settle()
+    assert hosts(cluster.set_pools().wait(HOURS).set_pools(manual).settle()) == {"p": 3, "q": 1, "r": 2}
+
+
+def test_the_annotation_of_a_memory_has_a_time_that_has_passed():
+    """Controllers that know no memory skip such an entry."""
+    cluster = three_services().set_pools().wait(HOURS).set_pools(lan(11, 13)).wait(HOURS)
+    text = cluster.set_pools(lan(11, 13, "renamed")).settle().services[key("p")].annotations[ANNOTATION]
+    assert text == "192.0.2.3 until 2001-09-09T01:56:55+00:00"
+
+
+SHARED = {"metallb.io/allow-shared-ip": "key"}
+WAITING = {
+    "any address": {},
+    "this address": {"load_balancer_ip": "192.0.2.1"},
+    "its port": {"annotations": SHARED},
+}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("returns", [False, True])
+@pytest.mark.parametrize("fields", WAITING.values(), ids=WAITING)
+def test_a_waiting_service_gets_the_address_of_a_deleted_one_after_the_grace_period(
+    fields, returns, restarts
+):
+    web = service("web", annotations=SHARED)
+    dns = service("dns", annotations=SHARED, ports=(ServicePort("UDP", 53),))
+    cluster = simulate([lan(1, 1)], web, *[dns] * ("annotations" in fields)).settle()
+    cluster.put(service("waits", **fields)).settle().delete("web").wait(1)
+    (restart(cluster) if restarts else cluster).wait(DELETION_GRACE_PERIOD - 2)
+    assert not cluster.ips("waits")
+    cluster.put(*[web] * returns).wait(1)
+    assert hosts(cluster).keys() - {"dns"} == {"web" if returns else "waits"}
 
 
 def test_a_service_that_is_created_again_gets_its_address_from_a_later_pool():
@@ -125,31 +226,88 @@ def draw_pools(rng):
     return [each for each in drawn if rng.random() < 0.8]
 
 
+class Story:
+    """Draws what happens to a cluster between an edit of its pools and their repair."""
+
+    ORIGINAL = lan(1, 8, "a"), lan(41, 44, "c")
+
+    def __init__(self, seed):
+        self.rng, self.cluster, self.numbers = random.Random(seed), simulate(self.ORIGINAL), itertools.count()
+        self.requested = set()
+
+    def create(self):
+        request = f"192.0.2.{self.rng.randint(1, 12)}" if self.rng.random() < 0.25 else ""
+        self.requested.update([ip_address(request)] if request else [])
+        created = str(self.rng.random())
+        self.cluster.put(service(f"s{next(self.numbers)}", created=created, load_balancer_ip=request))
+
+    def edit(self):
+        self.cluster.set_pools(*draw_pools(self.rng))
+
+    def delete(self):
+        if self.cluster.services:
+            self.cluster.delete(self.rng.choice(sorted(self.cluster.services)))
+
+    def restart(self):
+        restart(self.cluster)
+
+    def take_steps(self, waits):
+        for step in self.rng.sample([self.edit] * 3 + [self.create, self.restart, self.delete] * 2, 5):
+            step()
+            if self.rng.random() < 0.2:
+                self.cluster.reconcile()  # the writes are still under way at the next step
+            else:
+                self.cluster.wait(self.rng.choice(waits), self.rng)
+
+
 @pytest.mark.parametrize("seed", range(300))
 def test_after_a_revert_each_service_has_its_former_address_unless_another_has_requested_it(seed):
-    rng, original = random.Random(seed), [lan(1, 8, "a"), lan(41, 44, "c")]
-    cluster = simulate(original)
-
-    def create():
-        request = f"192.0.2.{rng.randint(1, 12)}" if rng.random() < 0.25 else ""
-        cluster.put(service(f"s{len(cluster.services)}", created=str(rng.random()), load_balancer_ip=request))
-
+    story = Story(seed)
+    rng, cluster = story.rng, story.cluster
     for _ in range(3):
         for _ in range(rng.randint(1, 4)):
-            create()
+            story.create()
         before = cluster.wait(rng.choice([GRACE, 700]), rng).statuses()
-        for step in rng.sample(["edit", "edit", "edit", "create", "create", "restart", "restart"], 5):
-            if step == "edit":
-                cluster.set_pools(*draw_pools(rng))
-            elif step == "create":
-                create()
-            else:
-                restart(cluster)
-            if rng.random() < 0.2:
-                cluster.reconcile()  # the writes are still under way at the next step
-            else:
-                cluster.wait(rng.choice([0, 5, 19, 100]), rng)
-        after = cluster.set_pools(*original).wait(GRACE, rng).statuses()
-        requests = {ip_address(ip) for each in cluster.services.values() if (ip := each.load_balancer_ip)}
-        for name, addresses in before.items():
-            assert after.get(key(name)) == addresses or addresses[0] in requests, name
+        story.take_steps([0, 5, 19, 100])
+        after = cluster.set_pools(*story.ORIGINAL).wait(GRACE, rng).statuses()
+        for name in before.keys() & cluster.services.keys():
+            # It may also return to an earlier address, after the deletion of the Service that requested it.
+            is_requested = not story.requested.isdisjoint({*before[name], *after.get(name, ())})
+            assert after.get(name) == before[name] or is_requested, name
+
+
+@pytest.mark.parametrize("seed", range(150))
+def test_after_a_late_repair_each_service_that_was_left_without_an_address_has_its_former_one(seed):
+    """Another Service may have the address only by a request, or as the last free one of its pool."""
+    story = Story(seed)
+    rng, cluster, had = story.rng, story.cluster, defaultdict(set)
+    excused = set()
+
+    def audit(cluster, write):
+        """Note each address, and whether its new holder has requested it or had no other choice."""
+        table = cluster.allocator.table
+        for address in map(ip_address, write.addresses):
+            is_last = not any(each.count_free() for each in table.ranges_of(write.pool))
+            if is_last or cluster.services[write.service].load_balancer_ip:
+                excused.update(
+                    (name, address) for name in had if name != write.service and address in had[name]
+                )
+            had[write.service].add(address)
+
+    cluster.audit = audit
+    for _ in range(3):
+        for _ in range(rng.randint(1, 4)):
+            story.create()
+        before = cluster.wait(HOURS, rng).statuses()
+        had.clear()
+        had.update({name: set(addresses) for name, addresses in before.items()})
+        excused.clear()
+        story.take_steps([0, 19, 100, 700, HOURS])
+        working = cluster.set_pools(*draw_pools(rng)[: rng.randint(0, 1)]).wait(HOURS, rng).statuses()
+        former = {name: set(addresses) for name, addresses in had.items()}
+        for count in (1, 2):  # as with `kubectl apply`
+            cluster.set_pools(*story.ORIGINAL[:count]).wait(0.1, rng)
+        after = cluster.wait(GRACE, rng).statuses()
+        for name in (before.keys() & cluster.services.keys()) - working.keys():
+            is_back = name in after and after[name][0] in former[name]
+            assert is_back or (name, before[name][0]) in excused, name

@@ -45,7 +45,7 @@ def preview(cluster, *manifests, advertisement=None):
     )
     checker = Checker()
     checker.read("-", yaml.safe_dump_all(manifests).encode())
-    stored = [each for each in cluster.allocator.table.reservations if not each.exclusive]
+    stored = [each for each in cluster.allocator.table.reservations if not each.kind.is_involuntary]
     return compute_preview(live, ClusterState(namespace=SYSTEM, read_at=cluster.now), stored, checker, "")
 
 

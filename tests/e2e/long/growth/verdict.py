@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from allocator.addresses.table import MAX_RESERVATIONS
+from allocator.addresses.former import MAX_DELETED
 from crier.kube import events, watch
 from crier.kube.model import node_facts
 from memberlist.driver import tcp
@@ -49,11 +49,14 @@ BOUNDS: Final[Mapping[str, int]] = {
     "DhcpLeases.leases": 24,
     "DynamicState.leases": 24,
     # For ten minutes, the addresses of deleted Services and the former ones of both nodes stay reserved.
-    "AllocationTable._reservations": MAX_RESERVATIONS,
-    "AllocationTable._reservations_by_address": MAX_RESERVATIONS,
-    "AddressRange._taken": MAX_RESERVATIONS,
-    "ServiceTimers._heap": MAX_RESERVATIONS,
-    "Trials._announced": MAX_RESERVATIONS,
+    "ReservationIndex._by_service": MAX_DELETED,
+    "ReservationIndex._by_address": MAX_DELETED,
+    "FormerAddresses._deleted": MAX_DELETED,
+    "AddressRange._claims": MAX_DELETED,
+    "AddressRange._sorted_claims": MAX_DELETED,
+    "AddressRange._taken": MAX_DELETED,
+    "ServiceTimers._heap": MAX_DELETED,
+    "Trials._announced": MAX_DELETED,
     "NodeFacts.former": node_facts.MAX_ADDRESSES,
     "AddressRange.avoided": 2 * node_facts.MAX_ADDRESSES,
     "AvoidedAddresses.hosts": 2 * node_facts.MAX_ADDRESSES + 10,  # and the present ones
