@@ -41,6 +41,10 @@ ExpectsProbe: TypeAlias = Callable[[Service, str], bool]
 """Returns whether a speaker may probe the address that a Service gets from the pool of this name."""
 
 _NONE_FREE: Final = "no other address is free"
+_REPLIES_FOR_ALL: Final = (
+    "that host replies for each new address; turn off its proxy ARP, or "
+    f"in kube-proxy's IPVS mode, set strictARP; {STOP_COPYING}"
+)
 
 
 class NewAddresses:
@@ -213,9 +217,9 @@ class NewAddresses:
 
     def _explain_futile_retry(self, service: str, unusable: Iterable[Address], nodes: Iterable[str]) -> str:
         """Return why yet another address would not help the Service, or "" if it may."""
-        if node := max(map(self._table.avoided.find_node_replying_for_all, unusable)):  # any name but ""
-            advice = f"in kube-proxy's IPVS mode, set strictARP; {STOP_COPYING}"
-            return f"{node} replies for other addresses, too; {advice}"
+        tried = self._trials.list_tried_addresses(service)
+        if any(self._table.avoided.is_host_replying_for_all(each, tried) for each in unusable):
+            return _REPLIES_FOR_ALL
         return self._trials.explain_futile_retry(service, nodes)
 
     def _keep_unusable(self, review: ServiceReview, unusable: Sequence[Address], why: str) -> None:

@@ -42,6 +42,9 @@ UNUSABLE: Final = Risk.TAKEN
 address only after a Service has got it.  So the Service then gets another one, unless the address has already
 worked (`trials.py`).
 """
+MAX_REPLIES_OF_HOST: Final = 2
+MAX_REPLIES_OF_NODES: Final = 1
+"""A Service skips at most so many addresses because of one host, and because of the cluster's nodes."""
 
 
 class Reason(NamedTuple):
@@ -124,17 +127,19 @@ class AvoidedAddresses:
         host = self.hosts.get(address)
         return host.node if isinstance(host, NodeAddress) and not host.is_from_kubelet else ""
 
-    def find_node_replying_for_all(self, address: Address) -> str:
-        """Return the node that has replied to the ARP probes for this address and for another one, or "".
+    def is_host_replying_for_all(self, address: Address, tried: Iterable[Address]) -> bool:
+        """Return whether the host that has replied for an address seems to do so for whatever a Service gets.
 
-        One address may really be the node's own.  But in kube-proxy's IPVS mode without strictARP, a node
-        replies for every address that a Service gets, so trying further addresses would only use up the pool.
+        `tried`: the Service's addresses in this trial.  kube-vip copies each of them, and so does kube-proxy
+        in IPVS mode without strictARP.  With proxy ARP, a router replies to every probe.  Further addresses
+        would only use up the pool.
         """
-        taken = self.taken.get(address)
-        if taken is None:
-            return ""
-        same_family = (reply for ip, reply in self.taken.items() if ip.version == address.version)
-        return taken.node if sum(reply.node == taken.node for reply in same_family) > 1 else ""
+        if (taken := self.taken.get(address)) is None:
+            return False
+        # A node's own addresses are known, so its replies count from all trials.
+        addresses, limit = (self.taken, MAX_REPLIES_OF_NODES) if taken.node else (tried, MAX_REPLIES_OF_HOST)
+        replies = (self.taken.get(each) for each in addresses if each.version == address.version)
+        return sum(reply is not None and reply.source == taken.source for reply in replies) > limit
 
     def make_kept_event(self, service: str, address: Address, why: str) -> ServiceEvent:
         """Return the Event for a Service that gets a suspect address.  `why`: why it gets no other one."""

@@ -10,8 +10,11 @@ A trial ends
 - soon after a node has announced the Service,
 - after `BGP_TRIAL_TIMEOUT` if the cluster has a BGPPeer, because BGP announces without a probe,
 - if the address appears on a node on which an earlier one has appeared, so that a program there copies them,
-- after `MAX_RETRIES` replacements, or if no other address is free.  Then the Service keeps the address, and
-  the speakers' `--conflict-policy` decides whether they announce it.
+- if one host seems to reply for whatever the Service gets (`AvoidedAddresses.is_host_replying_for_all`),
+- after `MAX_RETRIES` replacements, or if no other address is free.
+
+In the last three cases, the Service keeps the address, and the speakers' `--conflict-policy` decides whether
+they announce it.
 
 The allocator cannot replace the address of a DHCP lease.  Its trial is *suspended* until the server has
 granted another address, or `allocator/features/dynamic_pools/dhcp_leases.py` gives up.
@@ -39,7 +42,7 @@ announced with its first address, and a report about its second one may still be
 BGP_TRIAL_TIMEOUT: Final = 30.0
 """Seconds after which a trial ends if clients may use the address without a probe."""
 MAX_RETRIES: Final = 32
-"""Limit on the replacements for one Service.  With proxy ARP, a router replies to every probe."""
+"""Limit on the replacements for one Service if different hosts reply, as in the range of a DHCP server."""
 
 
 @dataclass(slots=True)
@@ -47,8 +50,8 @@ class _Trial:
     addresses: tuple[Address, ...]
     suspects: frozenset[str]
     """The `Trials.suspects` from before the addresses were chosen."""
-    retries: int = 0
-    """Number of times that the addresses have been replaced."""
+    earlier: tuple[tuple[Address, ...], ...] = ()
+    """The untried addresses before each replacement."""
     ends_at: float = inf
     """Unix time."""
     is_suspended: bool = False
@@ -80,6 +83,11 @@ class Trials:
         trial = self._trials.get(service)
         return trial.addresses if trial is not None else ()
 
+    def list_tried_addresses(self, service: str) -> set[Address]:
+        """Return the addresses that a Service with a trial has had in it, also the present ones."""
+        trial = self._trials[service]
+        return set(trial.addresses).union(*trial.earlier)
+
     def last_announced_addresses(self, service: str) -> tuple[Address, ...]:
         """Return the last addresses that a node has announced for a Service of this name."""
         return self._announced.get(service, ())
@@ -102,7 +110,7 @@ class Trials:
         """
         if node := min(self._trials[service].suspects.intersection(nodes), default=""):
             return f"a program on {node} copies each new address; {STOP_COPYING}"
-        if self._trials[service].retries >= MAX_RETRIES:
+        if len(self._trials[service].earlier) >= MAX_RETRIES:
             return f"hosts have answered for {MAX_RETRIES} other addresses, too"
         return self._trials[service].why_futile
 
@@ -129,9 +137,8 @@ class Trials:
         """
         before = self._trials.pop(service, None)
         if untried := tuple(addresses):
-            self._trials[service] = _Trial(
-                untried, self.suspects, before.retries + 1 if before and is_retry else 0
-            )
+            earlier = (*before.earlier, before.addresses) if before and is_retry else ()
+            self._trials[service] = _Trial(untried, self.suspects, earlier)
 
     def restore(self, service: Service) -> None:
         """Continue the trial that the previous controller has begun."""

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import trio
 
-from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT, MAX_RETRIES
+from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT
 from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
 from crier.kube.model.node import Node
@@ -190,7 +190,10 @@ async def test_a_host_that_replies_to_every_probe_does_not_keep_a_service_moving
             answered.append(address)
             await report_taken(cluster, *answered)
             await until(lambda: untried_address(cluster, "web") != answered[-1])
-        assert (len(answered), cluster.ips("web")) == (MAX_RETRIES + 1, answered[-1:])  # it keeps the last
+        assert (len(answered), cluster.ips("web")) == (3, answered[-1:])  # it keeps the last
+        ((_, message, _),) = await until(lambda: cluster.events_with("TakenAddressAssigned"))
+        assert PRINTER in message
+        assert "replies for each new address" in message
 
 
 @on_virtual_clock

@@ -132,3 +132,19 @@ def test_services_stop_fleeing_from_a_program_that_copies_their_addresses():
     assert [cluster.ips(name) for name in "abc"] == [(SECOND,), (FIRST,), ("192.0.2.3",)]
     assert all("svc_enable" in each for each in cluster.event_messages("SuspectAddressAssigned"))
     assert len(cluster.event_messages("SuspectAddressReplaced")) == 1
+
+
+@pytest.mark.parametrize(
+    ("hosts", "are_nodes", "count"),
+    [(1, False, 3), (2, False, 5), (9, True, 2), (99, False, MAX_RETRIES + 1)],
+)
+def test_a_service_skips_few_addresses_for_one_host_and_many_for_different_ones(hosts, are_nodes, count):
+    """The hosts take turns in replying."""
+    cluster, replies = simulate([pool("lan", "192.0.2.1-192.0.2.200")], lb()).settle(), {}
+    while cluster.untried("s"):
+        number = len(replies) % hosts
+        reply = Taken(f"02:00:00:00:00:{number:02x}", cluster.now, f"node-{number}" if are_nodes else "")
+        replies = replies | {ip_address(cluster.ips("s")[0]): reply}
+        cluster.allocator.set_suspect_addresses({}, {}, replies)
+        cluster.settle()
+    assert len(replies) == count

@@ -62,12 +62,13 @@ def explain_other_host(
     remedy = Remedy(
         "find it in the MAC table of the switch and change its address, or remove the address from the pool; "
         "if it is a router, turn off proxy ARP; if it is another load balancer or cluster, give it other "
-        "addresses"
+        f"addresses; if it copies those of Services, stop that ({STOP_COPYING})"
     )
     if node := nodes_without_speaker.get(mac):
         about, text = f"node {node} ({mac})", "it has no speaker, but answers for addresses of Services"
         remedy = Remedy(
             "if kube-proxy runs in IPVS mode, set ipvs.strictARP: true in its ConfigMap and restart it; "
+            f"if a program there copies them, stop that ({STOP_COPYING}); "
             f"otherwise remove the address from the pool, or from the interface of {node} that has it"
         )
     elif address in routers.values():
