@@ -10,6 +10,7 @@ script `PREPARE` releases the ownership of that field.  `tool.apply` upgrades to
 
 import re
 import shutil
+from functools import partial
 
 import pytest
 import yaml
@@ -116,6 +117,33 @@ def test_an_upgrade_deletes_a_pool_in_use_only_after_a_confirmation(site, tool):
     assert site.list(POOLS)
     tool.helm(f"{without_values} {re.findall('--set .deletePoolsInUse.*', refusal)[0]}")
     assert not site.list(POOLS)
+
+
+def test_an_upgrade_deletes_the_last_advertisement_in_use_only_after_a_confirmation(site, tool):
+    fields = {"labels": {"net": "lan"}, "annotations": {"helm.sh/resource-policy": "keep"}}
+    pools = {"ipAddressPools": {"lan": POOL["ipAddressPools"]["lan"] | fields}}
+    peers = {"bgpPeers": {"tor": {"myASN": 64500, "peerASN": 64501, "peerAddress": "192.0.2.1"}}}
+    upgrade = f"upgrade metallb {CHART} --set speaker.logLevel=debug"
+
+    def selecting(operator):
+        expression = {"key": "net", "operator": operator, "values": ["lan"]}
+        return {"ipAddressPoolSelectors": [{"matchExpressions": [expression]}]}
+
+    tool.helm(f"install metallb {CHART}", pools | {"l2Advertisements": {"lan": {}}})
+    site.serve("web")
+    for useless in (
+        {},
+        {"l2Advertisements": {"new": selecting("NotIn")}},
+        {"l2Advertisements": {"new": {"serviceSelectors": [{"matchLabels": {"app": "other"}}]}}},
+        {"bgpAdvertisements": {"without-peer": {}}},
+    ):
+        assert "no node announces default/web" in site.refusal_of(partial(tool.helm, upgrade, useless))
+    tool.helm(upgrade, pools | peers | {"bgpAdvertisements": {"new": selecting("In")}})
+    render = f"helm template metallb {CHART} --namespace {SYSTEM} -f values.yaml --set speaker.logLevel=debug"
+    assert site.run(f"{render} | crier check --cluster --timeout 60 -").startswith("0 of 1 Services")
+    refusal = site.refusal_of(partial(tool.helm, upgrade, pools | peers))
+    tool.helm(f"{upgrade} {re.findall('--set .deletePoolsInUse.*', refusal)[0]}")
+    assert site.list(POOLS)
 
 
 def test_a_users_chart_has_a_pool_as_a_template(site, tool):
