@@ -64,6 +64,9 @@ class ServiceAddresses:
         self.services: dict[Address, list[str]] = {}
         self._addresses: dict[str, tuple[Address, ...]] = {}
 
+    def addresses_of(self, service: str) -> tuple[Address, ...]:
+        return self._addresses.get(service, ())
+
     def put(self, service: str, addresses: Iterable[Address]) -> set[Address]:
         """Replace the addresses of a Service.  Return those that it has gained or lost."""
         before, after = set(self._addresses.pop(service, ())), set(addresses)

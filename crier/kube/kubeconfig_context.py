@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 from crier.kube.access import SERVICE_ACCOUNT, SERVICE_HOST, NoCluster, find_server_in_pod
-from crier.kube.kubeconfig_files import Entry, Files
+from crier.kube.kubeconfig_files import Entry, Files, find_files
 
 Flags = Mapping[str, Any]
 """The values of kubectl's flags, each under the name of the field that it overrides, such as `server`."""
@@ -56,6 +58,17 @@ def select_cluster_and_user(files: Files, context: str, flags: Flags) -> tuple[E
         # Credentials that were meant for TLS must not travel unencrypted.
         user = Entry({field: user.fields.get(field) for field in _IMPERSONATION}, "")
     return _apply_flags(cluster, flags, _CLUSTER_FLAGS), _apply_flags(user, flags, _USER_FLAGS)
+
+
+def find_default_namespace(path: str | None, context: str) -> str:
+    """Return the namespace of the context; else, in a pod, that of the pod; else `default`."""
+    files = Files(find_files(path, required=False))
+    if namespace := _find_entry(files, "context", context or files.current_context).read("namespace", str):
+        return namespace
+    if os.environ.get(SERVICE_HOST):
+        with suppress(OSError):
+            return os.environ.get("POD_NAMESPACE") or Path(SERVICE_ACCOUNT, "namespace").read_text().strip()
+    return "default"
 
 
 def _find_entry(files: Files, kind: str, required: str | None, fallback: str = "") -> Entry:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import difflib
 import re
-from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -79,7 +78,11 @@ _FIX_ELSEWHERE: Final = "if it is defined elsewhere, check both files together"
 class Checker:
     """Checks a set of manifests.  Call `read` for each file, then `finish` for the findings."""
 
-    def __init__(self, namespace: str = DEFAULT_NAMESPACE, lb_class: str = "") -> None:
+    def __init__(
+        self, namespace: str = DEFAULT_NAMESPACE, lb_class: str = "", default_namespace: str = ""
+    ) -> None:
+        """`namespace` is Crier's.  `default_namespace` is that of objects that name none, if it is known."""
+        self.default_namespace = default_namespace
         self.checked = self.seen = 0
         """The number of objects that concern Crier, and of all objects."""
         self._namespace, self._lb_class = namespace, lb_class
@@ -102,11 +105,11 @@ class Checker:
                 Finding(file, problem.line, "error", "", str(problem), problem.fix)
             )
 
-    def finish(self) -> list[Finding]:
+    def finish(self, *, has_cluster: bool = False) -> list[Finding]:
         """Compare the objects with each other, and return all findings in the order of the lines."""
         pools = self._check_pools()
         self._check_configuration(pools)
-        ServiceChecker(self.manifests, pools).check()
+        ServiceChecker(self.manifests, pools, has_cluster=has_cluster).check()
         self._check_pins()
         if self._uses_frr_k8s:
             for source in self.manifests.sources[api.BGP_PEERS].values():
@@ -121,7 +124,7 @@ class Checker:
     def list_errors(self) -> list[Finding]:
         """Do the same as `finish`, but return only the errors that no object of a cluster can remove."""
         self.manifests.incomplete_kinds.update(_CONFIGURATION_KINDS)
-        return [each for each in self.finish() if each.severity == "error"]
+        return [each for each in self.finish(has_cluster=True) if each.severity == "error"]
 
     def _check_pins(self) -> None:
         """Warn of each pin, unless a finding already says that it has no effect."""
@@ -147,6 +150,7 @@ class Checker:
         elif kind.endswith("List") and "items" in document:
             self._add(file, document["items"])
         else:
+            self.manifests.in_order.append(source)
             self._add_object(source, kind, version)
 
     def _add_object(self, source: Source, kind: str, version: str) -> None:
@@ -175,19 +179,16 @@ class Checker:
         # Only the keys count, because tools such as SOPS encrypt the values.
         keys = dict.fromkeys(get_mapping(document, "data") | get_mapping(document, "stringData"), b"")
         meta = get_mapping(document, "metadata")
-        namespace, name = str(meta.get("namespace") or self._namespace), str(meta.get("name"))
+        namespace, name = (
+            str(meta.get("namespace") or self.default_namespace or self._namespace),
+            str(meta.get("name")),
+        )
         secret = Secret(namespace=namespace, name=name, type=str(document.get("type")), data=keys)
         self._secrets[secret.key] = secret
 
     def _add_service(self, source: Source) -> None:
         spec = get_mapping(source.document, "spec")
-        is_our_class = (spec.get("loadBalancerClass") or "") == self._lb_class
-        if not is_our_class or spec.get("type") != "LoadBalancer":
-            with suppress(DecodeError):
-                document = self._apply_server_defaults(source.document, api.SERVICES, "default")
-                service = Service.decode(msgspec.json.encode(document))
-                self.manifests.other_services[service.key] = service
-        if not is_our_class:
+        if (spec.get("loadBalancerClass") or "") != self._lb_class:
             return
         self.manifests.warn(source, find_service_mistakes(source.document))
         if spec.get("type") == "LoadBalancer":
@@ -224,8 +225,10 @@ class Checker:
     def _decode(self, source: Source, resource: api.Resource, namespace: str) -> bool:
         """Decode and keep an object, and return whether that worked.  `namespace` is its default one."""
         self.checked += 1
-        source.has_namespace = bool(get_mapping(source.document, "metadata").get("namespace"))
-        document = self._apply_server_defaults(source.document, resource, namespace)
+        source.has_namespace = bool(
+            self.default_namespace or get_mapping(source.document, "metadata").get("namespace")
+        )
+        document = self._apply_server_defaults(source.document, resource, self.default_namespace or namespace)
         try:
             source.decoded = _DECODERS[resource](msgspec.json.encode(document))
         except DecodeError as problem:

@@ -12,24 +12,32 @@ import gc
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import TypeAlias
 
 from allocator.addresses.former_lease import read_reservations
+from crier.inspect.reader import ReadOptions
+from crier.inspect.speaker_documents import HostDocument
+from crier.kube.errors import Forbidden, NotFound
+from crier.kube.resources import L2_ADVERTISEMENTS
 from crier.ops.text import escape_and_cut
 from crier_cli.check.checker import Checker
 from crier_cli.check.documents import MAX_BYTES
+from crier_cli.check.interfaces import NodeInterfaces
 from crier_cli.check.manifests import Finding
+from crier_cli.check.overlay import is_file_of_crier, list_targets
 from crier_cli.check.preflight.command import show_preflight
-from crier_cli.check.preflight.snapshot import read_snapshot
+from crier_cli.check.preflight.snapshot import Snapshot, read_snapshot
 from crier_cli.check.preview import Preview, compute_preview
 from crier_cli.common.allocation import OF_ALLOCATION
-from crier_cli.common.cluster import read_cluster
+from crier_cli.common.cluster import fetch_from_speakers, read_cluster, read_cluster_best_effort
 from crier_cli.common.command import CliError, Command, print_document, run_subcommand
 from crier_cli.common.connection_flags import has_connection_flags
 from crier_cli.common.exit_status import Exit
+from crier_cli.common.login import read_context_namespace
 from crier_cli.common.output import Output
 from crier_cli.common.parsers import make_parser
 from crier_cli.common.streams import MAX_TEXT
@@ -50,12 +58,15 @@ def _find_files(path: Path) -> Iterator[Path]:
 
 def _read_all(names: list[str]) -> Iterator[tuple[str, bytes]]:
     """Yield the name and the content of the named files, directories and standard input.  Raises OSError."""
-    files = {file.resolve(): file for name in names if name != "-" for file in _find_files(Path(name))}
-    for file in files.values():
-        with file.open("rb") as stream:
-            yield str(file), stream.read(MAX_BYTES + 1)  # one more shows that it is too large
-    if "-" in names and sys.stdin:
-        yield "-", sys.stdin.buffer.read(MAX_BYTES + 1)
+    seen: set[Path] = set()
+    for name in dict.fromkeys(names):
+        if name == "-" and sys.stdin:
+            yield "-", sys.stdin.buffer.read(MAX_BYTES + 1)  # one more shows that it is too large
+        for file in () if name == "-" else _find_files(Path(name)):
+            if file.resolve() not in seen:
+                seen.add(file.resolve())
+                with file.open("rb") as stream:
+                    yield str(file), stream.read(MAX_BYTES + 1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,8 +103,8 @@ def main(argv: list[str]) -> int:
         gc.enable()
 
 
-def _parse(options: argparse.Namespace, files: Files, lb_class: str) -> Checker:
-    checker = Checker(options.namespace, lb_class)
+def _parse(options: argparse.Namespace, files: Files, lb_class: str, default_namespace: str = "") -> Checker:
+    checker = Checker(options.namespace, lb_class, default_namespace)
     for name, data in files:
         checker.read(name, data)
     # In a pipe, the shell hides that the first command has failed.  `seen` counts all Kubernetes objects.
@@ -132,23 +143,66 @@ async def _check_cluster(files: Files, command: Command) -> Exit:
     if not options.files and not snapshot.runs_crier:
         return show_preflight(command, snapshot)
     if not snapshot.workloads and not snapshot.configuration.pools:
-        raise CliError(Exit.NOT_FOUND, f"Crier is not in {command.namespace}: name its namespace with -n")
+        raise CliError(
+            Exit.NOT_FOUND,
+            f"Crier is not in {command.namespace}: name its namespace with -n or METALLB_NAMESPACE",
+        )
     lb_class = snapshot.lb_class if options.lb_class is None else options.lb_class
     cluster = await read_cluster(command, OF_ALLOCATION)
     reservations = await read_reservations(command.api, command.namespace)
-    result = compute_preview(snapshot, cluster, reservations, _parse(options, files, lb_class), lb_class)
+    default_namespace = options.given_namespace or read_context_namespace(options)
+    checker = _parse(options, files, lb_class, default_namespace)
+    snapshot = await _add_files_of_crier(command, snapshot, checker)
+    interfaces = NodeInterfaces(cluster, await _read_hosts(command, snapshot, checker))
+    result = compute_preview(snapshot, cluster, reservations, checker, interfaces, lb_class)
     command.print_result("Preview", result, _show_preview)
-    return (
-        Exit.WRONG if result.findings or any(each.change != "gains" for each in result.changes) else Exit.OK
-    )
+    if result.is_harmful:
+        return Exit.WRONG
+    return Exit.PARTIAL if result.not_judged else Exit.OK
+
+
+async def _add_files_of_crier(command: Command, snapshot: Snapshot, checker: Checker) -> Snapshot:
+    """Read Crier's ConfigMaps and Secrets that the input has.  An unreadable one counts as changed."""
+    documents = dict(snapshot.documents)
+    for target in list_targets(checker.manifests, checker.default_namespace):
+        if is_file_of_crier(target, snapshot):
+            resource, namespace, name = target.key
+            with suppress(NotFound, Forbidden):
+                documents[target.key] = await command.api.get(resource, name, namespace=namespace)
+    return replace(snapshot, documents=documents)
+
+
+async def _read_hosts(command: Command, snapshot: Snapshot, checker: Checker) -> dict[str, HostDocument]:
+    """Fetch the interfaces of the nodes from the speakers that respond, if an L2Advertisement names any."""
+    advertisements = *snapshot.configuration.l2_advertisements, *checker.manifests.decoded(L2_ADVERTISEMENTS)
+    if not any(each.spec.interfaces for each in advertisements):
+        return {}
+    pods = await read_cluster_best_effort(command, ReadOptions(kinds=frozenset({"nodes"})))
+    hosts, _ = await fetch_from_speakers(command, pods.speakers, "/host", HostDocument)
+    return hosts
 
 
 def _show_preview(command: Command, result: Preview) -> None:
     _print_findings(command.out, result.findings)
     for title in result.deletions:
         command.say(f"Helm would delete {title}.")
+    unannounced = set(result.unannounced)
     for change in result.changes:
-        command.say(str(change))
+        is_silent = change.change == "gains" and change.service in unannounced
+        command.say(f"{change}; but no node would announce it" if is_silent else str(change))
     for service, why in result.pending.items():
         command.say(f"{service} would get no address: {why}")
-    command.say(f"{len(result.changes)} of {result.services} Services would change.")
+    for change_text in result.not_judged:
+        command.say(f"Not judged: {change_text}")
+    command.say(_summarize(result))
+
+
+def _summarize(result: Preview) -> str:
+    """Return the last line, which says that nothing would change only if everything was judged."""
+    count = len(result.changes) + len(result.newly_pending)
+    if not result.not_judged and not result.findings:
+        return f"{count} of {result.services} Services would change."
+    doubt = "the input has errors" if result.findings else "some changes were not judged"
+    if count:
+        return f"At least {count} of {result.services} Services would change; {doubt}."
+    return f"The effect on the Services is unknown, because {doubt}."

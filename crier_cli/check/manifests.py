@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from crier.kube import resources as api
-from crier.kube.model.service import Service
 from crier_cli.check.documents import Fields, find_line
 from crier_cli.check.egress import Workload
 from crier_cli.check.without_effect import Remark
@@ -63,8 +62,8 @@ class Manifests:
         """The objects that could be decoded, by kind and name.  A Service's name is `namespace/name`."""
         self.workloads: list[tuple[Source, Workload]] = []
         """The objects that create pods, such as Deployments."""
-        self.other_services: dict[str, Service] = {}
-        """The Services of another type or loadBalancerClass, by `namespace/name`."""
+        self.in_order: list[Source] = []
+        """All objects of any kind, in the order in which they would be applied."""
         self.incomplete_kinds: set[str] = set()
         """The kinds of which an object may be missing in `sources`, because of an error."""
 

@@ -1,45 +1,35 @@
 """Predicts what applying manifests would do to the Services, for `crier check --cluster FILE`.  Does no I/O.
 
-The controller's allocator first loads the cluster as it is, and then gets the edited objects, as the running
-controller would.  The speakers' planners say who announces each Service before and after.
+The controller's allocator first gets the cluster as it is, and then the applied objects one at a time
+(`overlay.py`), as the running controller would.  The speakers' planners say who announces each Service before
+and after, and `interfaces.py` whether these nodes can.  `judged.py` names the other changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
 
 from allocator.addresses.reconcile import Allocator
 from allocator.addresses.reservations import Reservation
-from allocator.config.validation import DECODERS, ConfigObjects
+from allocator.addresses.status_write import addresses_in_status
 from crier.election.candidates import ServiceOptions
 from crier.inspect.cluster import ClusterState
 from crier.kube import resources as api
-from crier.kube.model.annotations import (
-    ALLOCATED_FROM,
-    FORMER_ADDRESSES,
-    FROM_EXTERNAL_IPS,
-    UNTRIED_ANNOTATION,
-)
+from crier.kube.model.errors import Problem
 from crier.kube.model.pool import read_pools
 from crier.kube.model.service import Service
 from crier.policy.last_valid import LastValid
 from crier_cli.check.checker import Checker
+from crier_cli.check.interfaces import NodeInterfaces, Reach, explain_reach
 from crier_cli.check.manifests import Finding, Manifests
+from crier_cli.check.overlay import NAME_LABEL, Overlay, Target, list_targets
 from crier_cli.check.preflight.announcements import ServiceAnnouncement, find_outage
-from crier_cli.check.preflight.forecast import Allocation, ServiceChange, run_allocator
+from crier_cli.check.preflight.forecast import Allocation, Forecast, ServiceChange
 from crier_cli.check.preflight.metallb import MetallbSetup
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.speakers import CrierSpeakers, SpeakerSetup
-from crier_cli.check.without_effect import get_mapping
 from crier_cli.common.allocation import configure
-
-_RELEASE_LABELS: Final = tuple(f"app.kubernetes.io/{name}" for name in ("managed-by", "name", "instance"))
-_NEWEST: Final = "~~"
-"""Sorts after the time of each object in the cluster."""
-_CLUSTER_IPS: Final = {"IPv4": "127.0.0.1", "IPv6": "::1"}
-"""Placeholders, which only show the allocator a Service's IP families."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +46,18 @@ class Preview:
     """Kind and name of the objects that a Helm release has, and its rendered chart in the input lacks."""
     findings: tuple[Finding, ...]
     """The errors in the input."""
+    newly_pending: tuple[str, ...] = ()
+    """Those of `pending` that do not wait for an address yet."""
+    unannounced: tuple[str, ...] = ()
+    """The Services that would have an address, which no node would announce."""
+    not_judged: tuple[str, ...] = ()
+    """The changes whose effect is not predicted, each as an object and its fields."""
+
+    @property
+    def is_harmful(self) -> bool:
+        return bool(self.findings or self.newly_pending) or any(
+            each.change != "gains" for each in self.changes
+        )
 
 
 def compute_preview(
@@ -63,142 +65,204 @@ def compute_preview(
     cluster: ClusterState,
     reservations: Iterable[Reservation],
     checker: Checker,
+    interfaces: NodeInterfaces,
     lb_class: str,
 ) -> Preview:
-    """Lay the checker's objects over the cluster.  `cluster` has what the speakers have published."""
-    manifests, now = checker.manifests, cluster.read_at
-    objects, deletions = _overlay_configuration(live, manifests)
-    edited = dict(_overlay_services(live.services, manifests))
-    allocator, valid_pools = Allocator(lb_class=lb_class, namespace=live.namespace), LastValid(read_pools)
-    allocator.set_namespaces(live.namespace_labels)
-    configure(allocator, cluster, *valid_pools.read(live.configuration.pools))
-    allocator.restore_reservations(reservations, now)
-    allocator.load(live.services, now)
-    before = Allocation(live.services, allocator.table.pools, allocator.table.avoided.hosts, {}, {})
+    """Apply the checker's objects to a copy of the cluster.  `cluster` has the speakers' Leases."""
+    targets = list(list_targets(checker.manifests, checker.default_namespace))
+    overlay = Overlay(live, checker.manifests, lb_class)
+    controller = _Controller(live, cluster, reservations, overlay, lb_class)
+    before = controller.describe_start()
+    _report_late_namespaces(targets, live, checker.manifests)
+    for target in targets:
+        controller.apply(target)
+    if deletions := overlay.delete_what_helm_would():
+        controller.reconfigure()
+    _report_overlaps(controller.problems, checker.manifests)
+    after = controller.finish()
 
-    pools, problems = valid_pools.read(objects.pools)
-    for (
-        name,
-        cause,
-        overlapped,
-    ) in problems:  # the checker has found all but conflicts with the cluster's pools
-        sources = manifests.sources[api.IP_ADDRESS_POOLS]
-        if name in sources and overlapped and overlapped not in sources:
-            manifests.report(sources[name], cause, f"remove these addresses here or in pool {overlapped}")
-    allocator.set_namespaces({each.name: each.labels for each in objects.namespaces})
-    configure(allocator, replace(cluster, peers=objects.peers), pools, problems)
-    services = {**live.services, **edited}
-    after = run_allocator(allocator, services, services, now)
+    announcements = _Announcements(
+        live, replace(live, configuration=overlay.configuration), before, after, interfaces, lb_class
+    )
     served = [
         key
-        for key in services
-        if any(each.is_served_by(lb_class) for each in (services[key], live.services.get(key)) if each)
+        for key, service in after.services.items()
+        if any(each.is_served_by(lb_class) for each in (service, live.services.get(key)) if each)
     ]
-    outages = _find_outages(live, objects, before, after, lb_class)
+    outages = [(key, announcements.find_outage(key)) for key in served if key in live.services]
+    changes = after.add_outages(outages, live.services)
+    pending = {
+        key: controller.explain_pending(key, after.refusals[key])
+        for key in sorted(controller.applied.keys() & after.refusals.keys() - changes.keys())
+        if after.services[key].is_served_by(lb_class)
+    }
+    not_judged = [
+        *(f"{title}: {', '.join(fields)}" for title, fields in overlay.not_judged.items()),
+        *(f"Service {key}: its DHCP lease" for key in controller.list_new_leases()),
+        *announcements.describe_unknown(),
+    ]
     return Preview(
         services=len(served),
-        changes=tuple(after.add_outages(outages, live.services).values()),
-        pending={
-            key: why
-            for key, why in sorted(after.refusals.items())
-            if key in edited and key not in after.changes
-        },
+        changes=tuple(changes.values()),
+        pending=pending,
         deletions=tuple(deletions),
         findings=tuple(checker.list_errors()),
+        newly_pending=tuple(key for key in pending if key not in controller.pending_at_start),
+        unannounced=tuple(filter(announcements.is_missing, sorted(served))),
+        not_judged=tuple(not_judged),
     )
 
 
-def _find_outages(
-    live: Snapshot, objects: ConfigObjects, before: Allocation, after: Allocation, lb_class: str
-) -> Iterator[tuple[str, str]]:
-    """Yield each Service that has addresses before and after, with why it would not be announced, or ""."""
-    running = MetallbSetup.read(live, lb_class)
-    setup = SpeakerSetup(running.nodes, ServiceOptions(lb_class, running.behavior.ignore_exclude_lb))
-    old, new = (
-        CrierSpeakers(live, before, setup),
-        CrierSpeakers(replace(live, configuration=objects), after, setup),
-    )
-    for key, service in live.services.items():
-        if service.ingress_ips and (addresses := after.services[key].ingress_ips):
-            will_be = new.announce(key)
-            # New addresses need new routes, and may be announced in another way.
-            if addresses == service.ingress_ips or not will_be.nodes:
-                yield (
-                    key,
-                    find_outage(
-                        ServiceAnnouncement(key, has_endpoints=True, before=old.announce(key), after=will_be),
-                        new,
-                    ),
-                )
+class _Controller:
+    """Gives the allocator each change of the overlay, and writes its decisions into a forecast."""
 
-
-def _overlay_configuration(live: Snapshot, manifests: Manifests) -> tuple[ConfigObjects, list[str]]:
-    """Return the objects afterwards, and the titles of those that Helm would delete."""
-    # Only a whole rendered chart has the workloads.  Other input deletes nothing.
-    labels = (
-        get_mapping(get_mapping(source.document, "metadata"), "labels") for source, _ in manifests.workloads
-    )
-    releases = [release for release in map(_name_release, labels) if release[0] == "Helm"]
-    by_kind, deletions = {}, []
-    for kind in DECODERS:
-        objects = {each.name: each for each in live.configuration.list_kind(kind)}
-        given = {name: source.decoded for name, source in manifests.sources[kind].items()}
-        if kind.namespaced:
-            lacking = () if kind.kind in manifests.incomplete_kinds else sorted(objects.keys() - given.keys())
-            deleted = [name for name in lacking if _name_release(objects[name].labels) in releases]
-            deletions += [f"{kind.kind} {objects.pop(name).name}" for name in deleted]
-            for name, new in given.items():
-                old = objects.get(name)
-                since = old.since if old and old.spec == new.spec else _NEWEST
-                if new.namespace == live.namespace:
-                    objects[name] = replace(new, uid=old.uid if old else "", since=since)
-        elif kind is api.NAMESPACES:
-            for name, new in given.items():
-                objects[name] = replace(new, labels={**new.labels, "kubernetes.io/metadata.name": name})
-        by_kind[kind] = objects.values()
-    return ConfigObjects.of(by_kind), deletions
-
-
-def _name_release(labels: Mapping[str, Any]) -> list[object]:
-    return [labels.get(name) for name in _RELEASE_LABELS]
-
-
-def _overlay_services(live: Mapping[str, Service], manifests: Manifests) -> Iterator[tuple[str, Service]]:
-    """Yield the Services of the input with the fields that API server and controller would keep or set."""
-    for key, other in manifests.other_services.items():
-        yield key, replace(other, ingress_ips=live[key].ingress_ips if key in live else ())
-    oldest_first = sorted(live.values(), key=lambda each: (each.key != "default/kubernetes", each.created))
-    of_cluster = tuple(dict.fromkeys(family for each in oldest_first for family in each.ip_families)) or (
-        "IPv4",
-    )
-    for key, source in manifests.sources[api.SERVICES].items():
-        new: Service = source.decoded
-        old = live.get(key) or replace(new, created=_NEWEST + new.created, annotations={})
-        has_policy = "ipFamilyPolicy" in get_mapping(source.document, "spec")
-        policy = new.ip_family_policy if has_policy or new.ip_families[1:] else old.ip_family_policy
-        possible = (
-            *new.ip_families,
-            *old.ip_families,
-            *of_cluster,
-            *(_CLUSTER_IPS if policy == "RequireDualStack" else ()),
-        )
-        count = 1 if policy == "SingleStack" and not new.ip_families[1:] else 2
-        families = tuple(each for each in dict.fromkeys(possible) if each in _CLUSTER_IPS)[:count]
-        ours = {
-            name: old.annotations[name]
-            for name in (ALLOCATED_FROM, FORMER_ADDRESSES, FROM_EXTERNAL_IPS, UNTRIED_ANNOTATION)
-            if name in old.annotations
+    def __init__(
+        self,
+        live: Snapshot,
+        cluster: ClusterState,
+        reservations: Iterable[Reservation],
+        overlay: Overlay,
+        lb_class: str,
+    ) -> None:
+        self.applied: dict[str, int] = {}
+        """The Services of the input, each with its position."""
+        self.problems: Sequence[Problem] = ()
+        """The errors of the pools."""
+        self._live, self._cluster, self._overlay, self._lb_class = live, cluster, overlay, lb_class
+        self._allocator = Allocator(lb_class=lb_class, namespace=live.namespace)
+        self._valid_pools = LastValid(read_pools)
+        self._labels = dict(live.namespace_labels)
+        self._forecast = Forecast(self._allocator, live.services, cluster.read_at)
+        self._allocator.set_namespaces(self._labels)
+        self._allocator.restore_reservations(reservations, cluster.read_at)
+        self.reconfigure()
+        self.pending_at_start = {
+            key for key, each in live.services.items() if each.is_served_by(lb_class) and not each.ingress_ips
         }
-        yield (
-            key,
-            replace(
-                new,
-                uid=old.uid,
-                created=old.created,
-                ingress_ips=old.ingress_ips,
-                ip_family_policy=policy,
-                ip_families=families,
-                cluster_ips=tuple(map(_CLUSTER_IPS.__getitem__, families)),
-                annotations={**new.annotations, **ours},
-            ),
-        )
+
+    def describe_start(self) -> Allocation:
+        table = self._allocator.table
+        return Allocation(self._live.services, table.pools, table.avoided.hosts, {}, {})
+
+    def reconfigure(self) -> None:
+        objects = self._overlay.configuration
+        pools, self.problems = self._valid_pools.read(objects.pools)
+        configure(self._allocator, replace(self._cluster, peers=objects.peers), pools, self.problems)
+        self._forecast.reconcile(self._forecast.services)
+
+    def apply(self, target: Target) -> None:
+        (resource, namespace, name), services = target.key, self._forecast.services
+        if resource is api.SERVICES:
+            if service := self._overlay.apply_service(target, services.get(f"{namespace}/{name}")):
+                self._labels.setdefault(namespace, {NAME_LABEL: namespace})
+                self.applied.setdefault(service.key, len(self.applied))
+                self._forecast.put(service, self._lb_class)
+        elif not self._overlay.apply_other(target):
+            return
+        elif resource is api.NAMESPACES:
+            self._labels[name] = self._overlay.labels_of_namespace(name)
+            self._allocator.set_namespaces(self._labels)
+            self._forecast.reconcile([key for key in services if key.startswith(f"{name}/")])
+        elif resource in (api.IP_ADDRESS_POOLS, api.BGP_PEERS):
+            self.reconfigure()
+
+    def finish(self) -> Allocation:
+        return self._forecast.finish()
+
+    def list_new_leases(self) -> list[str]:
+        """Return the Services that would begin to wait for the DHCP server."""
+        return sorted(self._allocator.awaited_leases.keys() - self.pending_at_start)
+
+    def explain_pending(self, key: str, why: str) -> str:
+        """Add the remedy if an earlier Service of the input would take an address that this one requests."""
+        table = self._allocator.table
+        for address in table.requested.addresses_of(key):
+            for holder in table.services_with(address):
+                had = (
+                    addresses_in_status(self._live.services[holder]) if holder in self._live.services else ()
+                )
+                if holder in self.applied and address not in (*had, *table.requested.addresses_of(holder)):
+                    return f"{why}, which is applied earlier and takes any address; apply {key} first"
+        return why
+
+
+class _Announcements:
+    """Compares who announces each Service before and after."""
+
+    def __init__(
+        self,
+        live: Snapshot,
+        edited: Snapshot,
+        before: Allocation,
+        after: Allocation,
+        interfaces: NodeInterfaces,
+        lb_class: str,
+    ) -> None:
+        running = MetallbSetup.read(live, lb_class)
+        setup = SpeakerSetup(running.nodes, ServiceOptions(lb_class, running.behavior.ignore_exclude_lb))
+        self._old, self._new = CrierSpeakers(live, before, setup), CrierSpeakers(edited, after, setup)
+        self._before, self._after, self._interfaces = before.services, after.services, interfaces
+        self._unknown: set[str] = set()
+        """The L2Advertisements whose interfaces decide about a Service, but are not known to exist."""
+
+    def find_outage(self, key: str) -> str:
+        """Return why a Service that has addresses before and after would not be announced any more, or ""."""
+        old, new = self._before[key], self._after[key]
+        if not old.ingress_ips or not new.ingress_ips:
+            return ""
+        was, will_be = self._old.announce(key), self._new.announce(key)
+        # New addresses need new routes, and may be announced in another way.
+        is_comparable = new.ingress_ips == old.ingress_ips or not will_be.nodes
+        compared = ServiceAnnouncement(key, has_endpoints=True, before=was, after=will_be)
+        if why := find_outage(compared, self._new) if is_comparable else "":
+            return why
+        if not will_be.layer2 or (not was.layer2 and (will_be.bgp or not was.bgp)):
+            return ""
+        reached = min(self._list_reach(self._old, old, was.layer2)) if was.layer2 else Reach.LAN
+        choices = dict(self._new.list_advertisements(key, will_be.layer2))
+        for address in addresses_in_status(new):
+            reach = self._interfaces.find_reach(choices.items(), address)
+            if reach < min(reached, Reach.UNKNOWN):
+                return explain_reach(reach, choices.items(), address)
+            if reach is Reach.UNKNOWN and choices != dict(self._old.list_advertisements(key, was.layer2)):
+                self._unknown.update(each.name for ads in choices.values() for each in ads if each.interfaces)
+        return ""
+
+    def _list_reach(self, speakers: CrierSpeakers, service: Service, nodes: Sequence[str]) -> list[Reach]:
+        return [
+            self._interfaces.find_reach(speakers.list_advertisements(service.key, nodes), address)
+            for address in addresses_in_status(service)
+        ]
+
+    def is_missing(self, key: str) -> bool:
+        """Return whether a Service would have an address that no node announces."""
+        if not (service := self._after[key]).ingress_ips:
+            return False
+        will_be = self._new.announce(key)
+        return not will_be.bgp and Reach.NO_INTERFACE in self._list_reach(self._new, service, will_be.layer2)
+
+    def describe_unknown(self) -> list[str]:
+        why = "spec.interfaces, because not all speakers report their interfaces"
+        return [f"L2Advertisement {name}: {why}" for name in sorted(self._unknown)]
+
+
+def _report_late_namespaces(targets: Sequence[Target], live: Snapshot, manifests: Manifests) -> None:
+    """Report each Service that comes before its new namespace."""
+    missing = {each.key.name for each in targets if each.key.resource is api.NAMESPACES}
+    missing -= live.namespace_labels.keys()
+    for source, (resource, namespace, name) in targets:
+        if resource is api.NAMESPACES:
+            missing.discard(name)
+        elif resource is api.SERVICES and namespace in missing:
+            cause = (
+                f"metadata.namespace: {namespace} does not exist yet, so the API server refuses the Service"
+            )
+            manifests.report(source, cause, "put the Namespace before it")
+
+
+def _report_overlaps(problems: Iterable[Problem], manifests: Manifests) -> None:
+    """Report conflicts with the cluster's pools.  The checker has found all other problems."""
+    sources = manifests.sources[api.IP_ADDRESS_POOLS]
+    for name, cause, overlapped in problems:
+        if name in sources and overlapped and overlapped not in sources:
+            manifests.report(sources[name], cause, f"remove these addresses here or in pool {overlapped}")

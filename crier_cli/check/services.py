@@ -51,8 +51,8 @@ _EVERY_ADDRESS: Final = Pool(name="any", networks=(ip_network("0.0.0.0/0"), ip_n
 class ServiceChecker:
     """Checks all Services of the input together.  `pools` are the valid pools of the input."""
 
-    def __init__(self, manifests: Manifests, pools: tuple[Pool, ...]) -> None:
-        self._manifests, self._pools = manifests, pools
+    def __init__(self, manifests: Manifests, pools: tuple[Pool, ...], *, has_cluster: bool = False) -> None:
+        self._manifests, self._pools, self._has_cluster = manifests, pools, has_cluster
         self._services = manifests.sources[api.SERVICES].values()
         self._table = AllocationTable()
         """The pools, and the addresses that the Services have got so far."""
@@ -108,6 +108,8 @@ class ServiceChecker:
 
     def _report_refusal(self, source: Source, request: AddressRequest, refusal: Explanation) -> None:
         """Report why a Service gets no address.  It is only a warning if other files can change that."""
+        if self._has_cluster and refusal.reason in (RefusalReason.IN_USE, RefusalReason.NOT_COMPATIBLE):
+            return  # the preview decides, because it knows the sharing keys and labels that an apply keeps
         error = True
         # The requested pool or address is not in the input.  If the input has no pools, or an unreadable one,
         # it may be defined elsewhere.

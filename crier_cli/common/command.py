@@ -22,11 +22,12 @@ from crier.inspect.pod_client import PodClient, Via
 from crier.inspect.unread import NotRead
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, LoginFailed, NotFound, Unavailable
+from crier.kube.resources import IP_ADDRESS_POOLS
 from crier.kube.transport import NoCluster
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.flags import WATCH_INTERVAL, usual_namespace
 from crier_cli.common.login import log_in
-from crier_cli.common.names import find_crier_namespace
+from crier_cli.common.names import find_crier_namespace, list_names
 from crier_cli.common.output import Output, Styled, Table
 from crier_cli.common.progress import LINE, SHOW_AFTER, UPDATE_INTERVAL, waiting_for
 from crier_cli.common.streams import CannotWrite, has_reader
@@ -148,7 +149,12 @@ async def _apply_namespace(api: Api, options: argparse.Namespace) -> str:
     kubectl, and this function corrects `options`.
     """
     given = str(options.namespace)
-    # Only the subcommands with an argument `service` give -n a second meaning.
+    if getattr(options, "files", None) and given != usual_namespace():  # `check --cluster`
+        has_pools = await _has_pools(api, given)
+        found = await find_crier_namespace(api, (given, usual_namespace()))
+        options.namespace = found or (given if has_pools else usual_namespace())
+        return given
+    # Of the others, only the subcommands with an argument `service` give -n a second meaning.
     if "service" not in options or given == usual_namespace():
         return ""
     crier_namespace = await find_crier_namespace(api, (given, usual_namespace()))
@@ -160,6 +166,13 @@ async def _apply_namespace(api: Api, options: argparse.Namespace) -> str:
     if options.service and "/" not in options.service:
         options.service = f"{given}/{options.service}"
     return given
+
+
+async def _has_pools(api: Api, namespace: str) -> bool:
+    try:
+        return bool(await list_names(api, IP_ADDRESS_POOLS, namespace))
+    except NotFound:  # the CRD is missing
+        return False
 
 
 async def repeat(command: Command, work: Work) -> Exit:

@@ -18,5 +18,5 @@ class Exit(IntEnum):
     """There is no kubeconfig, or the API server does not respond."""
     FORBIDDEN = 5
     PARTIAL = 6
-    """No problem was found, but a pod of Crier did not respond or a resource could not be read."""
+    """No problem was found, but a pod did not respond, a resource was unreadable, or a change not judged."""
     INTERRUPTED = 130

@@ -53,6 +53,13 @@ class _Format(argparse.Action):
             options.all = True  # `status`, `why` and `simulate` then print all details
 
 
+class _Namespace(argparse.Action):
+    """Handles -n.  `options.given_namespace` keeps the value, because `options.namespace` has a default."""
+
+    def __call__(self, _: Any, options: argparse.Namespace, value: Any, __: Any = None) -> None:
+        options.namespace = options.given_namespace = value
+
+
 def usual_namespace() -> str:
     """Return the namespace in which Crier runs, unless -n says otherwise."""
     return os.environ.get("METALLB_NAMESPACE") or DEFAULT_NAMESPACE
@@ -75,10 +82,12 @@ def add_basic_flags(flags: Parser) -> None:
         "-n",
         "--namespace",
         default=usual_namespace(),
+        action=_Namespace,
         metavar="NAMESPACE",
         help=f"where Crier runs; default: METALLB_NAMESPACE, then {DEFAULT_NAMESPACE}. "
-        "For why and events also that of the Service",
+        "For why, events and check --cluster also that of the Service",
     )
+    flags.set_defaults(given_namespace="")
 
 
 def subcommand_parser(subcommand: str, *, epilog: str = "", watch: bool = False) -> Parser:

@@ -7,6 +7,7 @@ import os
 
 from crier.kube.access import NoCluster
 from crier.kube.kubeconfig import from_kubeconfig
+from crier.kube.kubeconfig_context import find_default_namespace
 from crier.kube.transport import Transport
 from crier_cli.common.connection_flags import read_overrides
 from crier_cli.common.progress import LINE
@@ -20,6 +21,11 @@ def log_in(options: argparse.Namespace, *, may_prompt: bool = True) -> Transport
     except NoCluster as problem:
         raise NoCluster(f"{_name_source(options)}: {problem}") from None
     return Transport(access)
+
+
+def read_context_namespace(options: argparse.Namespace) -> str:
+    """Return the namespace that kubectl would use without -n.  Call it after `log_in` has succeeded."""
+    return find_default_namespace(options.kubeconfig, options.context or "")
 
 
 def _name_source(options: argparse.Namespace) -> str:

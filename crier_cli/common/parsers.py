@@ -67,7 +67,9 @@ def _status() -> Parser:
 def _why() -> Parser:
     flags = subcommand_parser("why")
     flags.add_argument(
-        "service", metavar="[NAMESPACE/]SERVICE|ADDRESS", help="the Service to test, or its address"
+        "service",
+        metavar="[NAMESPACE/]SERVICE|ADDRESS",
+        help="the Service to test, or its address, also as ADDRESS:PORT",
     )
     flags.add_argument("--all", action="store_true", help="show every step, the nodes and the Events")
     flags.add_argument(

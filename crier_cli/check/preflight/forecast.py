@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD
+from allocator.addresses.former import DELETION_GRACE_PERIOD, POOL_REMOVAL_GRACE_PERIOD
 from allocator.addresses.reconcile import Allocator
 from allocator.addresses.status_write import addresses_in_status
 from allocator.events import ServiceEvent
@@ -104,51 +104,80 @@ def forecast_addresses(snapshot: Snapshot, lb_class: str) -> Allocation:
     configure(allocator, cluster, *read_pools(objects.pools))
     # None: no speaker has reported the ports of its node yet, which must not count as an obstacle.
     allocator.set_node_entries(find_node_entries(allocator.table.pools, objects.nodes, None, objects.peers))
-    return run_allocator(allocator, snapshot.services, snapshot.services, 0.0)
+    forecast = Forecast(allocator, snapshot.services, 0.0)
+    forecast.reconcile(snapshot.services)
+    return forecast.finish()
 
 
-def run_allocator(
-    allocator: Allocator, given: Mapping[str, Service], changed: Collection[str], now: float
-) -> Allocation:
-    """Apply the allocator's writes to a copy of the Services, until it has no more.
+class Forecast:
+    """Applies the allocator's writes to a copy of the Services."""
 
-    A second round skips ahead in time, to when a Service loses an address that is in no pool.
-    """
-    services, written = dict(given), set[str]()
-    events: dict[str, list[ServiceEvent]] = defaultdict(list)
-    for at in (now, now + POOL_REMOVAL_GRACE_PERIOD):
+    def __init__(self, allocator: Allocator, services: Mapping[str, Service], now: float) -> None:
+        self.services = dict(services)
+        self._allocator, self._given, self._now = allocator, services, now
+        self._written: set[str] = set()
+        self._events: dict[str, list[ServiceEvent]] = defaultdict(list)
+
+    def put(self, service: Service, lb_class: str) -> None:
+        """Create or edit a Service, and let the allocator react.  `lb_class` is the allocator's."""
+        old = self.services.get(service.key)
+        if old and old.is_served_by(lb_class) != service.is_served_by(lb_class):
+            # The API server clears the status with the type, and another class needs a new Service.
+            service = replace(service, ingress_ips=())
+            self._written.add(service.key)
+        self.services[service.key] = service
+        self.reconcile([service.key])
+
+    def reconcile(self, changed: Collection[str]) -> None:
+        """Run passes until the allocator has no more writes."""
         while True:
-            plan = allocator.reconcile(services, changed, now=at)
+            plan = self._allocator.reconcile(self.services, changed, now=self._now)
             for event in plan.events:
-                events[event.service].append(event)
+                self._events[event.service].append(event)
             for write in plan.writes:
-                service = services[write.service]
+                service = self.services[write.service]
                 # Like the controller, note the pool, and the new addresses that no ARP probe has tested yet.
                 annotations = {
                     **service.annotations,
                     ALLOCATED_FROM: write.pool,
                     UNTRIED_ANNOTATION: write.untried,
                 }
-                services[write.service] = replace(
+                self.services[write.service] = replace(
                     service, ingress_ips=write.addresses, proxied_ips=(), annotations=annotations
                 )
-                allocator.confirm_write(write.service)
-                written.add(write.service)
+                self._allocator.confirm_write(write.service)
+                self._written.add(write.service)
             # Only a dual-stack Service can get more in a further pass of its own.
-            changed = [write.service for write in plan.writes if len(services[write.service].cluster_ips) > 1]
+            changed = [
+                each.service for each in plan.writes if len(self.services[each.service].cluster_ips) > 1
+            ]
             if not plan.writes:
-                break
-    changes = (_compare(given[key], services[key], events[key]) for key in written)
-    refusals = {
-        key: each.why for key in events for each in events[key] if each.why and not services[key].ingress_ips
-    }
-    return Allocation(
-        services,
-        allocator.table.pools,
-        allocator.table.avoided.hosts,
-        {each.service: each for each in changes if each},
-        refusals,
-    )
+                return
+
+    def finish(self) -> Allocation:
+        """Skip ahead to the end of the grace periods, and return the result."""
+        self._now += max(POOL_REMOVAL_GRACE_PERIOD, DELETION_GRACE_PERIOD)
+        self.reconcile(())
+        services, events, table = self.services, self._events, self._allocator.table
+        changes = (
+            _compare(
+                self._given.get(key) or replace(services[key], ingress_ips=()), services[key], events[key]
+            )
+            for key in self._written
+        )
+        refusals = {
+            key: each.why
+            for key in events
+            for each in events[key]
+            if each.why and not services[key].ingress_ips
+        }
+        return Allocation(
+            services,
+            table.pools,
+            table.avoided.hosts,
+            {each.service: each for each in changes if each},
+            refusals,
+        )
 
 
 def _compare(before: Service, after: Service, events: Iterable[ServiceEvent]) -> ServiceChange | None:
@@ -159,6 +188,11 @@ def _compare(before: Service, after: Service, events: Iterable[ServiceEvent]) ->
     # The lengths differ if the status loses an entry that is no IP address, such as a host name.
     if old == new and len(before.ingress_ips) == len(after.ingress_ips):
         return None
+    if before.is_load_balancer and not after.is_load_balancer:
+        return ServiceChange(before.key, "loses", *texts, f"its type would be {after.type}")
+    if before.load_balancer_class != after.load_balancer_class:
+        why = f"its loadBalancerClass would be {after.load_balancer_class or 'empty'}"
+        return ServiceChange(before.key, "moves" if new else "loses", *texts, why)
     # The first Event about its address has the reason.  A warning of a typo is none.
     reasons = (each.why or each.message for each in events if each.reason != "UnknownAnnotation")
     why = next(reasons, "it asks for another address, pool or IP family, or returns to a former address")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from allocator.config.validation import DECODERS, ConfigObjects
 from crier.inspect.objects import read_flag_value
@@ -21,6 +21,7 @@ from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.pod import Pod
 from crier.kube.model.service import Service
+from crier.kube.model.wire import decode_meta
 from crier.kube.resources import Resource
 from crier_cli.check.preflight.inventory import Inventory, read_inventory
 from crier_cli.check.preflight.managers import find_bundle, find_tool
@@ -28,6 +29,15 @@ from crier_cli.check.preflight.related_objects import RelatedObjects, read_relat
 from crier_cli.check.preflight.workloads import Metadata, Workload, decode_metadata, decode_workload
 
 T = TypeVar("T")
+
+
+class ObjectKey(NamedTuple):
+    """Identifies an object of the cluster."""
+
+    resource: Resource
+    namespace: str
+    """Empty for a kind without namespaces."""
+    name: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +67,8 @@ class Snapshot:
     """
     inventory: Inventory = field(default_factory=Inventory)
     """The objects of MetalLB's release, which Helm, Flux or Argo CD may prune; empty for other installers."""
+    documents: Mapping[ObjectKey, bytes] = field(default_factory=dict)
+    """The JSON of the listed objects, into which a preview merges its input."""
 
     @property
     def lb_class(self) -> str:
@@ -83,6 +95,7 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
     Raises ApiError, also for a missing permission: a prediction from half a cluster would be wrong.
     """
     undecoded: dict[ObjectName, str] = {}
+    documents: dict[ObjectKey, bytes] = {}
 
     async def read(
         resource: Resource, decode: Callable[[bytes], T], where: str | None = namespace
@@ -93,6 +106,8 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
             async for page in api.list_pages(resource, namespace=where):
                 for item in map(bytes, page.items):
                     try:
+                        meta = decode_meta(item)
+                        documents[ObjectKey(resource, meta.namespace or "", meta.name)] = item
                         objects.append(decode(item))
                     except DecodeError as problem:
                         undecoded[ObjectName.read(resource, item)] = str(problem)
@@ -123,6 +138,7 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
         pods=await read(resources.PODS, Pod.decode),
         further_workloads=tuple(each for each in by_length if each is not workloads[each.component]),
         related=related,
+        documents=documents,
         inventory=await read_inventory(api, bundle)
         if bundle and not all(each.runs_crier for each in workloads.values())
         else Inventory(),

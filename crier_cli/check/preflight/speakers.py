@@ -27,7 +27,7 @@ from crier.election.candidates import (
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service, parse_status_addresses
 from crier.election.reasons import NotAnnounceable, ServedByNode
 from crier.kube.model.addresses import Address
-from crier.kube.model.advertisement import read_l2_advertisements
+from crier.kube.model.advertisement import L2Advertisement, read_l2_advertisements
 from crier.kube.model.endpoints import Endpoint, EndpointSlice, has_usable_endpoint
 from crier.kube.model.node import Node
 from crier_cli.check.preflight.announcements import Announcement, Route
@@ -110,6 +110,7 @@ class CrierSpeakers:
             allocation.hosts,
             metallb_election=True,
         )
+        self._configuration = configuration
         self._slices = slices
         """The EndpointSlices of the Services that have a ready or serving pod."""
         self._options = setup.options
@@ -121,7 +122,7 @@ class CrierSpeakers:
 
     @cached_property
     def _with_real_endpoints(self) -> L2Plan:
-        # The node name "" affects only the interfaces in the result, which are not compared.
+        # The node name "" affects only the interfaces in the result, which are not used.
         return plan(replace(self._view, slices=self._slices), "", self._options)
 
     @cached_property
@@ -160,6 +161,19 @@ class CrierSpeakers:
         allowed_nodes = find_nodes_allowed_by_endpoints(service, self._slices.get(key, _ON_EVERY_NODE))
         routes = self._list_routes(key, parse_status_addresses(service) or (), allowed_nodes)
         return Announcement(service.ingress_ips, self._elect(key, allowed_nodes), tuple(routes))
+
+    def list_advertisements(
+        self, key: str, nodes: Iterable[str]
+    ) -> Iterator[tuple[str, tuple[L2Advertisement, ...]]]:
+        """Yield each of a Service's layer 2 nodes with the L2Advertisements that select both.
+
+        A node that responds for its own address needs none.
+        """
+        planned = self._choose_plan(key).services.get(key)
+        pool = self._configuration.pools.pool_containing(planned.ips[0]) if planned and planned.ips else None
+        ads = self._configuration.advertisements(pool, self._view.services[key]) if pool else ()
+        for node in nodes:
+            yield node, tuple(each for each in ads if each.selects_node(self._view.nodes[node].labels))
 
     def _list_routes(
         self, key: str, ips: Sequence[Address], allowed_nodes: frozenset[str] | None

@@ -1,10 +1,13 @@
 """Tests `crier check --cluster FILE`.
 
-`simulate` runs the controller's allocator on a simulated API server.  `preview` lays manifests over that
-cluster, which has two nodes and an L2Advertisement for all pools.  `stage` is an API server without a
-controller, in which the Service `web` has 192.0.2.1 of the pool `one`.
+`simulate` runs the controller's allocator on a simulated API server.  `preview` applies manifests to a copy
+of that cluster, which has two nodes and an L2Advertisement for all pools.  `live` are further objects of it,
+and `applied` makes one look as if kubectl had created it.  `stage` is an API server without a controller, in
+which the Service `web` has 192.0.2.1 of the pool `one`.
 """
 
+import itertools
+import json
 import random
 from dataclasses import replace
 
@@ -12,20 +15,29 @@ import pytest
 import yaml
 
 from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD as GRACE
+from allocator.addresses.reconcile import Allocator
+from allocator.config.validation import DECODERS
 from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import HostDocument, SpeakerInterface
+from crier.kube import resources as api
+from crier.kube.model.node_facts import NodeFacts
+from crier_cli.check.apply import LAST_APPLIED
 from crier_cli.check.checker import Checker
+from crier_cli.check.interfaces import NodeInterfaces
+from crier_cli.check.preflight.snapshot import ObjectKey
 from crier_cli.check.preview import compute_preview
-from tests.allocator.simulated_cluster import key, pool, service, simulate
-from tests.crier_cli.check.preflight_builders import SYSTEM, snapshot, workload
+from tests.allocator.simulated_cluster import SimulatedCluster, key, pool, service, simulate
+from tests.crier_cli.check.preflight_builders import SYSTEM, node, snapshot, workload
 from tests.crier_cli.command import crier
-from tests.speaker.controlplane.builders import ad_object
 
 RELEASE = {f"app.kubernetes.io/{name}": "Helm" for name in ("managed-by", "name", "instance")}
+KINDS = api.SERVICES, api.DAEMON_SETS, api.CONFIG_MAPS, *DECODERS
 LAN = pool("lan", "192.0.2.1-192.0.2.4", labels=RELEASE)
 
 
 def manifest(kind, name, spec, **metadata):
-    version = {"Service": "v1", "DaemonSet": "apps/v1"}.get(kind, "metallb.io/v1beta1")
+    version = next(each.api_version for each in KINDS if each.kind == kind)
+    metadata.setdefault("namespace", "default" if kind == "Service" else SYSTEM)
     return {"apiVersion": version, "kind": kind, "metadata": {"name": name, **metadata}, "spec": spec}
 
 
@@ -33,20 +45,60 @@ def pool_manifest(name, *addresses):
     return manifest("IPAddressPool", name, {"addresses": list(addresses)})
 
 
-def service_manifest(name, **spec):
-    return manifest("Service", name, {"type": "LoadBalancer", "ports": [{"port": 80}], **spec})
-
-
-def preview(cluster, *manifests, advertisement=None):
-    live = snapshot(
-        *cluster.services.values(),
-        pools=tuple(cluster.objects.values()),
-        l2_advertisements=(advertisement or ad_object(),),
+def service_manifest(name, metadata=None, **spec):
+    return manifest(
+        "Service", name, {"type": "LoadBalancer", "ports": [{"port": 80}], **spec}, **metadata or {}
     )
-    checker = Checker()
-    checker.read("-", yaml.safe_dump_all(manifests).encode())
+
+
+def applied(document, **kept):
+    """Return the object after `kubectl apply`.  `kept` are annotations that another client has added."""
+    annotations = {**document["metadata"].get("annotations", {}), LAST_APPLIED: json.dumps(document), **kept}
+    return {**document, "metadata": {**document["metadata"], "annotations": annotations}}
+
+
+def describe(cluster):
+    """Yield the objects of a simulated cluster."""
+    for each in cluster.objects.values():
+        yield applied(
+            manifest("IPAddressPool", each.name, {"addresses": each.spec.addresses}, labels=dict(each.labels))
+        )
+    for each in cluster.services.values():
+        spec = {"type": each.type, "loadBalancerIP": each.load_balancer_ip, "externalIPs": each.external_ips}
+        document = manifest("Service", each.name, spec, namespace=each.namespace)
+        yield applied(document, **each.annotations)
+
+
+def preview(cluster, *manifests, live=(), hosts=None, subnets=None, lb_class="", namespace="default"):
+    """`hosts` has the names of each node's interfaces, and `subnets` the annotation of its Lease."""
+    documents = {}
+    for each in (*describe(cluster), manifest("L2Advertisement", "all", {}), *live):
+        resource = next(kind for kind in KINDS if kind.kind == each["kind"])
+        documents[ObjectKey(resource, each["metadata"]["namespace"], each["metadata"]["name"])] = json.dumps(
+            each
+        ).encode()
+    objects = {
+        name: tuple(DECODERS[kind](data) for key, data in documents.items() if key.resource is kind)
+        for name, kind in (("l2_advertisements", api.L2_ADVERTISEMENTS), ("peers", api.BGP_PEERS))
+    }
+    objects["nodes"] = tuple(node(name, {"kubernetes.io/hostname": name}) for name in ("n1", "n2"))
+    state = snapshot(*cluster.services.values(), pools=tuple(cluster.objects.values()), **objects)
+    leases = tuple(NodeFacts(node=name, node_subnets=text) for name, text in (subnets or {}).items())
+    nodes = {each.name: each for each in state.configuration.nodes}
+    reported = ClusterState(namespace=SYSTEM, read_at=cluster.now, nodes=nodes, leases=leases)
+    reports = {
+        host: HostDocument(
+            host, tuple(SpeakerInterface(name, up=name != "down") for name in names), exclude_l2=("^veth.*",)
+        )
+        for host, names in (hosts or {}).items()
+    }
+    checker = Checker(SYSTEM, lb_class, namespace)
+    checker.read("-", yaml.safe_dump_all(json.loads(json.dumps(manifests))).encode())
     stored = [each for each in cluster.allocator.table.reservations if not each.kind.is_involuntary]
-    return compute_preview(live, ClusterState(namespace=SYSTEM, read_at=cluster.now), stored, checker, "")
+    interfaces = NodeInterfaces(reported, reports)
+    return compute_preview(
+        replace(state, documents=documents), reported, stored, checker, interfaces, lb_class
+    )
 
 
 def kinds(result):
@@ -66,7 +118,7 @@ def test_a_rendered_chart_without_its_values_deletes_the_pools_of_the_release(cl
 
 
 def test_a_lost_announcement_is_a_change(cluster):
-    for_other_pool = manifest("L2Advertisement", ad_object().name, {"ipAddressPools": ["other"]})
+    for_other_pool = manifest("L2Advertisement", "all", {"ipAddressPools": ["other"]})
     result = preview(cluster, for_other_pool)
     assert (kinds(result), result.findings) == ({"web": "unannounced"}, ())
 
@@ -81,6 +133,189 @@ def test_a_new_service_that_requests_a_held_address_is_named(cluster):
     assert result.pending == {"default/dns": '"192.0.2.1" is in use by default/web'}
 
 
+def test_a_request_that_an_earlier_service_takes_is_named(cluster):
+    any_address, dns = service_manifest("grafana"), service_manifest("dns", loadBalancerIP="192.0.2.2")
+    result = preview(cluster, any_address, dns)
+    assert (kinds(result), result.is_harmful) == ({"grafana": "gains"}, True)
+    assert "in use by default/grafana, which is applied earlier" in result.pending["default/dns"]
+    assert not preview(cluster, dns, any_address).is_harmful
+
+
+def test_a_service_that_waits_already_fails_no_pipeline(cluster):
+    cluster.put(service("dns", load_balancer_ip="192.0.2.1")).settle()
+    result = preview(cluster, service_manifest("dns", loadBalancerIP="192.0.2.1"))
+    assert (list(result.pending), result.is_harmful) == (["default/dns"], False)
+
+
+def test_a_service_before_its_new_namespace_is_an_error(cluster):
+    shop, web = manifest("Namespace", "shop", {}), service_manifest("web", {"namespace": "shop"})
+    assert [each.fix for each in preview(cluster, web, shop).findings] == ["put the Namespace before it"]
+    assert not preview(cluster, shop, web).findings
+
+
+def test_an_object_without_a_namespace_is_applied_to_the_given_one():
+    cluster = simulate([LAN], service("shop/web")).settle()
+    edited = service_manifest("web", {"namespace": None}, loadBalancerIP="192.0.2.4")
+    assert [
+        str(each).partition(" from")[0] for each in preview(cluster, edited, namespace="shop").changes
+    ] == ["shop/web would change"]
+    stray = manifest("IPAddressPool", "lan", {"addresses": ["192.0.2.9/32"]}, namespace=None)
+    result = preview(cluster, stray, namespace="shop")
+    assert (result.changes, len(result.findings)) == ((), 1), "Crier would not read it"
+
+
+OWNED = {
+    "f:metadata": {"f:annotations": {".": {}, "f:metallb.io/loadBalancerIPs": {}}},
+    "f:spec": {"f:type": {}},
+}
+FIXED = {"annotations": {"metallb.io/loadBalancerIPs": "192.0.2.3"}}
+
+
+def managed_by(manager, operation):
+    entry = {"manager": manager, "operation": operation, "fieldsV1": OWNED}
+    return service_manifest("web", {**FIXED, "managedFields": [entry]})
+
+
+@pytest.mark.parametrize(
+    ("live", "is_kept"),
+    [
+        (applied(service_manifest("web"), **FIXED["annotations"]), True),
+        (applied(service_manifest("web", FIXED)), False),
+        (managed_by("kubectl-create", "Update"), True),
+        (managed_by("helm", "Update"), False),
+        (managed_by("kustomize-controller", "Apply"), False),
+    ],
+    ids=["kubectl annotate", "kubectl apply", "kubectl create", "Helm", "server-side apply"],
+)
+def test_only_what_the_applying_tool_has_set_is_removed(live, is_kept):
+    """With the annotation and the new field, the request is invalid, and the Service keeps its address."""
+    cluster = simulate([LAN], service("web", **FIXED)).settle()
+    result = preview(cluster, service_manifest("web", loadBalancerIP="192.0.2.4"), live=[live])
+    assert kinds(result) == ({} if is_kept else {"web": "moves"})
+
+
+def test_a_sharing_key_from_kubectl_annotate_still_counts():
+    shared = {"annotations": {"metallb.io/allow-shared-ip": "key"}, "load_balancer_ip": "192.0.2.1"}
+    cluster = simulate([LAN], service("a", **shared), service("b", **shared, ports=())).settle()
+    edited = [
+        service_manifest(name, loadBalancerIP="192.0.2.1", ports=[{"port": ord(name)}]) for name in "ab"
+    ]
+    assert not preview(cluster, *edited).is_harmful
+
+
+@pytest.mark.parametrize(
+    ("spec", "why"),
+    [
+        ({"loadBalancerClass": "ours", "type": "ClusterIP"}, "its type would be ClusterIP"),
+        ({"loadBalancerClass": "ours", "type": None}, "its type would be ClusterIP"),
+        ({}, "its loadBalancerClass would be empty"),
+        ({"loadBalancerClass": "other"}, "its loadBalancerClass would be other"),
+    ],
+)
+def test_a_service_that_loses_its_class_or_type_loses_its_address(spec, why):
+    cluster = SimulatedCluster(allocator=Allocator(lb_class="ours")).set_pools(LAN)
+    cluster.put(service("web", load_balancer_class="ours")).settle()
+    live = applied(service_manifest("web", loadBalancerClass="ours"))
+    (change,) = preview(cluster, service_manifest("web", **spec), live=[live], lb_class="ours").changes
+    assert (change.change, change.why) == ("loses", why)
+
+
+HOSTS = {"n1": ["eth0", "eth1", "down", "veth7"], "n2": ["eth0", "bond0"]}
+ON_ETH0 = dict.fromkeys(HOSTS, "192.0.2.0/24=eth0")
+
+
+@pytest.mark.parametrize(
+    ("interface", "subnets", "lack"),
+    [
+        ("eth0", ON_ETH0, ""),
+        ("bond*", None, ""),
+        ("eno1", ON_ETH0, "no usable interface eno1"),
+        ("eno1", None, "no usable interface eno1"),
+        ("down", None, "no usable interface down"),
+        ("veth7", None, "no usable interface veth7"),
+        ("eth1", ON_ETH0, "no interface eth1 in the subnet of 192.0.2.1"),
+    ],
+)
+def test_interfaces_are_judged_by_what_the_speakers_report(cluster, interface, subnets, lack):
+    edited = manifest("L2Advertisement", "all", {"interfaces": [interface]})
+    result = preview(cluster, edited, hosts=HOSTS, subnets=subnets)
+    expected = [f"no node would answer in layer 2 (n1, n2: {lack})"] if lack else []
+    assert ([each.why for each in result.changes], result.not_judged) == (expected, ())
+    assert not preview(cluster, edited, live=[edited], hosts=HOSTS, subnets=subnets).changes, (
+        "it is as before"
+    )
+
+
+def test_selecting_only_nodes_outside_the_subnet_is_an_outage(cluster):
+    only_n2 = {"nodeSelectors": [{"matchLabels": {"kubernetes.io/hostname": "n2"}}]}
+    subnets = {"n1": "192.0.2.0/24=eth0", "n2": ""}
+    (change,) = preview(cluster, manifest("L2Advertisement", "all", only_n2), subnets=subnets).changes
+    assert change.why.endswith("(n2: no interface in the subnet of 192.0.2.1)")
+
+
+def test_interfaces_are_not_judged_while_a_speaker_is_silent(cluster):
+    edited = manifest("L2Advertisement", "all", {"interfaces": ["eno1"]})
+    result = preview(cluster, edited, hosts={"n1": ["eth0"]})
+    assert (result.changes, [each.partition(",")[0] for each in result.not_judged]) == (
+        (),
+        ["L2Advertisement all: spec.interfaces"],
+    )
+
+
+def speaker_manifest(*arguments, **pod):
+    return manifest("DaemonSet", "speaker", json.loads(json.dumps(workload(*arguments, pod=pod).spec)))
+
+
+def peer_manifest(**spec):
+    return manifest("BGPPeer", "tor", {"myASN": 1, "peerASN": 2, "peerAddress": "10.0.0.1", **spec})
+
+
+def exclusions(text):
+    return manifest("ConfigMap", "metallb-excludel2", {}) | {"data": {"excludel2.yaml": text}}
+
+
+UNJUDGED = {
+    "Service default/web: spec.selector": (
+        service_manifest("web", selector={"app": "web"}),
+        service_manifest("web", selector={"app": "wbe"}),
+    ),
+    "Service default/web: metadata.annotations[crier.dev/node]": (
+        service_manifest("web"),
+        service_manifest("web", {"annotations": {"crier.dev/node": "n2"}}),
+    ),
+    "BGPPeer tor: spec.peerASN, spec.peerPort": (peer_manifest(peerPort=1179), peer_manifest(peerASN=3)),
+    "DaemonSet speaker: spec.template.spec.containers": (
+        speaker_manifest(),
+        speaker_manifest("--lb-class=a"),
+    ),
+    "DaemonSet speaker: spec.template.spec.nodeSelector": (
+        speaker_manifest(),
+        speaker_manifest(nodeSelector={"a": "b"}),
+    ),
+    "ConfigMap metallb-excludel2: data": (exclusions("[]"), exclusions("[eth0]")),
+}
+
+
+@pytest.mark.parametrize(("line", "versions"), UNJUDGED.items(), ids=UNJUDGED)
+def test_another_changed_field_is_named_as_not_judged(cluster, line, versions):
+    old, new = versions
+    assert preview(cluster, new, live=[applied(old)]).not_judged == (line,)
+    assert preview(cluster, old, live=[applied(old)]).not_judged == ()
+
+
+def test_of_a_new_service_only_egress_is_not_judged(cluster):
+    new = service_manifest("new", {"annotations": {"crier.dev/egress": "true"}}, selector={"app": "new"})
+    assert preview(cluster, new).not_judged == (
+        "Service default/new: metadata.annotations[crier.dev/egress]",
+    )
+
+
+def test_helm_does_not_delete_what_it_must_keep(cluster):
+    speaker = manifest("DaemonSet", "speaker", dict(workload().spec), labels=RELEASE)
+    kept = applied(pool_manifest("lan", "192.0.2.1-192.0.2.4"), **{"helm.sh/resource-policy": "keep"})
+    assert preview(cluster, speaker, live=[kept]).deletions == ()
+
+
 def draw_range(rng, base):
     first = base + rng.randint(1, 6)
     return f"192.0.2.{first}-192.0.2.{first + rng.randint(1, 5)}"
@@ -88,25 +323,29 @@ def draw_range(rng, base):
 
 @pytest.mark.parametrize("seed", range(150))
 def test_the_preview_equals_what_the_controller_then_does(seed):
-    rng, cluster = random.Random(seed), simulate([LAN]).settle()
-    for step in range(6):
-        manifests, pools, services = [], dict(cluster.objects), []
+    rng, cluster, times = random.Random(seed), simulate([LAN]).settle(), itertools.count()
+    for _ in range(6):
+        manifests, pools, services = [], [], []
         for name, base in (("lan", 0), ("other", 20)):
             if rng.random() < 0.4:
                 addresses = draw_range(rng, base)
                 manifests.append(pool_manifest(name, addresses))
-                pools[name] = pool(name, addresses)
-        for number, name in enumerate(rng.sample("abcdefg", rng.randint(0, 3))):
+                pools.append(pool(name, addresses))
+        for name in rng.sample("abcdefg", rng.randint(0, 3)):
             address, kind = f"192.0.2.{rng.randint(1, 9)}", rng.choice(["LoadBalancer"] * 5 + ["ClusterIP"])
             request, external = rng.choice([("", ()), ("", ()), (address, ()), ("", (address,))])
             manifests.append(
                 service_manifest(name, type=kind, loadBalancerIP=request, externalIPs=list(external))
             )
-            old = cluster.services.get(key(name)) or service(name, created=f"2026-{step}{number}")
-            services.append(replace(old, type=kind, load_balancer_ip=request, external_ips=external))
+            services.append((name, {"type": kind, "load_balancer_ip": request, "external_ips": external}))
         predicted = {each.service: each.after for each in preview(cluster, *manifests).changes}
         before = {name: each.ingress_ips for name, each in cluster.services.items()}
-        cluster.put(*services).set_pools(*pools.values()).wait(GRACE)
+        for each in pools:
+            cluster.set_pools(*(cluster.objects | {each.name: each}).values()).settle()
+        for name, fields in services:
+            old = cluster.services.get(key(name)) or service(name, created=f"{next(times):09}")
+            cluster.put(replace(old, **fields)).settle()
+        cluster.wait(GRACE)
         after = {name: each.ingress_ips for name, each in cluster.services.items()}
         assert predicted == {name: ips for name, ips in after.items() if ips != before.get(name, ())}
         if cluster.services and rng.random() < 0.3:
@@ -128,3 +367,30 @@ def test_the_command_ends_with_1_for_a_change_and_writes_nothing(stage, tmp_path
     done = crier(stage.kubeconfig, "check", "--cluster", str(file), "--timeout=30")
     assert (done.returncode, line in done.stdout) == (status, True), done.stdout + done.stderr
     assert stage.rest.get(path) == before
+
+
+@pytest.mark.parametrize(
+    ("flags", "of_context", "status"),
+    [([], "", 1), (["-n", "default"], "shop", 1), (["-n", "shop"], "", 0), ([], "shop", 0)],
+)
+def test_the_namespace_comes_from_the_flag_or_the_context(stage, tmp_path, flags, of_context, status):
+    file, kubeconfig = tmp_path / "web.yaml", yaml.safe_load(stage.kubeconfig.read_text())
+    file.write_text(yaml.safe_dump(service_manifest("web", {"namespace": None}, type="ClusterIP")))
+    kubeconfig["contexts"][0]["context"]["namespace"] = of_context
+    (tmp_path / "kubeconfig").write_text(yaml.safe_dump(kubeconfig))
+    done = crier(tmp_path / "kubeconfig", "check", "--cluster", str(file), "--timeout=30", *flags)
+    assert (done.returncode, "default/web would lose" in done.stdout) == (status, bool(status)), done
+
+
+def test_the_summary_does_not_say_that_nothing_would_change_if_a_field_was_not_judged(stage, tmp_path):
+    file = tmp_path / "web.yaml"
+    web = service_manifest("web", loadBalancerSourceRanges=["10.0.0.0/8"])
+    file.write_text(yaml.safe_dump_all([web, service_manifest("waits", type="ClusterIP")]))
+    done = crier(stage.kubeconfig, "check", "--cluster", str(file), "--timeout=30")
+    assert (done.returncode, done.stdout.splitlines()[-2:]) == (
+        6,
+        [
+            "Not judged: Service default/web: spec.loadBalancerSourceRanges",
+            "The effect on the Services is unknown, because some changes were not judged.",
+        ],
+    )

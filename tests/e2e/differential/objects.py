@@ -26,7 +26,7 @@ class Writer:
     def __init__(self, transport):
         self._request = functools.partial(transport.request, timeout=PATIENCE)
 
-    def _create(self, resource, item):
+    def create(self, resource, item):
         path = resource.path(item["metadata"].get("namespace", SYSTEM))
         body = json.dumps({"apiVersion": resource.api_version, "kind": resource.kind, **item}).encode()
         self._request("POST", path, query={"fieldManager": "kubectl-create"}, body=body)
@@ -40,13 +40,18 @@ class Writer:
         query = {"gracePeriodSeconds": "0", "fieldSelector": "metadata.name!=kubernetes", **selection}
         self._request("DELETE", path, query=query)
 
-    def set_up(self, generated):
-        """Replace the objects of the previous cluster.  Return the DaemonSet of MetalLB's speakers."""
+    def clear(self):
+        """Delete the objects of the previous cluster."""
         for resource in IN_SYSTEM:
             self._delete(resource.path(SYSTEM))
         for name in NAMESPACES:
             for resource in IN_NAMESPACES:
                 self._delete(resource.path(name))
+
+    def set_up(self, generated):
+        """Replace the objects of the previous cluster.  Return the DaemonSet of MetalLB's speakers."""
+        self.clear()
+        for name in NAMESPACES:
             labels = {"tier": generated.tiers[name]}
             self._merge(resources.NAMESPACES.path(name=name), {"metadata": {"labels": labels}})
         # No node has a session with this peer, because its address is outside the test's networks.
@@ -65,7 +70,7 @@ class Writer:
             (resources.SERVICES, generated.services),
         ):
             for item in items:
-                self._create(resource, item)
+                self.create(resource, item)
         return speaker
 
     def create_speaker_pods(self, daemon_set, generated, lan):
@@ -75,9 +80,7 @@ class Writer:
         nodes = schedule(template["spec"], generated.nodes)
         for node in nodes:
             metadata = {"name": f"speaker-{node}", "labels": template["metadata"]["labels"]}
-            self._create(
-                resources.PODS, {"metadata": metadata, "spec": template["spec"] | {"nodeName": node}}
-            )
+            self.create(resources.PODS, {"metadata": metadata, "spec": template["spec"] | {"nodeName": node}})
             status = {"phase": "Running", "podIP": str(lan.nodes[node].ipv4)}
             self._merge(resources.PODS.path(SYSTEM, metadata["name"], "status"), {"status": status})
         arguments = template["spec"]["containers"][0]["args"]

@@ -12,8 +12,6 @@ import copy
 import functools
 import json
 import os
-import subprocess
-from contextlib import closing, contextmanager
 from enum import StrEnum
 from pathlib import Path
 
@@ -26,20 +24,25 @@ from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.transport import Transport
 from lab.comparison import metallb
 from lab.host import run_directory
-from lab.kube import start_kube
 from lab.lan import Lan
-from tests.allocator.clusters import SYSTEM, Cluster, open_controller
+from tests.allocator.clusters import Cluster, open_controller
 from tests.crier_cli.command import crier
 from tests.docs.blocks import Shell
-from tests.e2e.differential.generator import NAMESPACES, PEER, VERSIONS, generate
-from tests.e2e.differential.objects import Writer, find_document
+from tests.e2e.differential.controllers import (
+    addresses_of,
+    create_service,
+    key_of,
+    read_if_written,
+    read_services,
+    run_metallb,
+)
+from tests.e2e.differential.generator import PEER, generate
+from tests.e2e.differential.objects import find_document
 from tests.e2e.differential.speakers import (
     Observed,
     run_crier_speakers,
     run_metallb_speakers,
 )
-from tests.e2e.migration.metallb_source import source
-from tests.tools.places import free_port
 from tests.tools.shared_api import at_rest
 from tests.tools.waiting import eventually, until
 
@@ -88,79 +91,10 @@ def render(kube_programs, helm_program, tmp_path_factory):
     )
 
 
-@pytest.fixture(scope="module")
-def writer(kube):
-    with closing(Transport(from_kubeconfig(str(kube.kubeconfig)))) as transport:
-        yield Writer(transport)
-
-
-@pytest.fixture(scope="module")
-def kube(kube_programs):
-    """An API server with MetalLB's own CRDs, and the AddressPool CRD of its oldest tested version."""
-    with start_kube(kube_programs) as kube:
-        kube.kubectl("create", "-f", str(source(metallb.VERSION) / "config/crd/bases"))
-        kube.kubectl(
-            "create", "-f", str(source(VERSIONS[0]) / "config/crd/bases/metallb.io_addresspools.yaml")
-        )
-        kube.kubectl("wait", "--for=condition=Established", "--timeout=120s", "crd", "--all")
-        for name in {SYSTEM, *NAMESPACES} - {"default"}:
-            kube.rest.create(resources.NAMESPACES.path(), {"metadata": {"name": name}})
-        pod = {"metadata": {"name": "controller-0"}, "spec": {"containers": [{"name": "c", "image": "none"}]}}
-        kube.rest.create(resources.PODS.path(SYSTEM), pod)
-        # MetalLB 0.13 reads EndpointSlices only if the API server has one, as in every real cluster.
-        own = {"metadata": {"name": "kubernetes"}, "addressType": "IPv4", "endpoints": []}
-        kube.rest.create(resources.ENDPOINT_SLICES.path("default"), own)
-        yield kube
-
-
-@contextmanager
-def run_metallb(programs, kube):
-    ports = f"--health-probe-port={free_port()}", f"--port={free_port()}"
-    environ = {
-        "KUBECONFIG": str(kube.kubeconfig),
-        "METALLB_NAMESPACE": SYSTEM,
-        "METALLB_POD_NAME": "controller-0",
-    }
-    with subprocess.Popen([*programs.controller, *ports, "--log-level=error"], env=environ) as process:
-        try:
-            yield
-        finally:
-            process.kill()
-
-
-def key_of(service):
-    return "{namespace}/{name}".format(**service["metadata"])
-
-
-def addresses_of(service):
-    return {each["ip"] for each in service["status"]["loadBalancer"].get("ingress", ())}
-
-
-def read_services(kube):
-    return {key_of(each): each for each in kube.rest.get(resources.SERVICES.path())["items"]}
-
-
 async def try_service(cluster, service):
-    """Create a Service, wait for the controller's decision, and delete it.  Return its addresses."""
-    name, namespace = service["metadata"]["name"], service["metadata"]["namespace"]
-    uid = json.loads(await cluster.api.create(resources.SERVICES, service, namespace=namespace))["metadata"][
-        "uid"
-    ]
-
-    def find_addresses():
-        found = cluster.services.objects.get(key_of(service))
-        return addresses_of(found) if found and found["metadata"]["uid"] == uid else set()
-
-    def is_refused():
-        events = cluster.events.objects.values()
-        return any(
-            (each["involvedObject"].get("uid"), each["reason"]) == (uid, "AllocationFailed")
-            for each in events
-        )
-
-    await until(lambda: find_addresses() or is_refused())
-    addresses = find_addresses()
-    await cluster.api.delete(resources.SERVICES, name, namespace=namespace)
+    """Return the addresses that a new Service gets, and delete it."""
+    addresses, metadata = await create_service(cluster, service), service["metadata"]
+    await cluster.api.delete(resources.SERVICES, metadata["name"], namespace=metadata["namespace"])
     return addresses
 
 
@@ -299,12 +233,3 @@ def check_outages(generated, preflight, services, before, after):
         for key in named:
             exception = find_outage_exception(generated, services[key], services)
             assert exception, f"Crier does not announce {key}, but MetalLB did\n{generated}"
-
-
-def read_if_written(kube, controller):
-    """Return the addresses of all Services; None while the controller has decisions left to write."""
-    found = {key: addresses_of(each) for key, each in read_services(kube).items()}
-    decided = {
-        key: set(map(str, each.addresses)) for key, each in controller.allocator.table.assignments.items()
-    }
-    return found if {key: each for key, each in found.items() if each} == decided else None
