@@ -61,14 +61,14 @@ def select_cluster_and_user(files: Files, context: str, flags: Flags) -> tuple[E
 
 
 def find_default_namespace(path: str | None, context: str) -> str:
-    """Return the namespace of the context; else, in a pod, that of the pod; else `default`."""
+    """Return the namespace of the context; else, in a pod, that of the pod; else nothing."""
     files = Files(find_files(path, required=False))
     if namespace := _find_entry(files, "context", context or files.current_context).read("namespace", str):
         return namespace
     if os.environ.get(SERVICE_HOST):
         with suppress(OSError):
             return os.environ.get("POD_NAMESPACE") or Path(SERVICE_ACCOUNT, "namespace").read_text().strip()
-    return "default"
+    return ""
 
 
 def _find_entry(files: Files, kind: str, required: str | None, fallback: str = "") -> Entry:

@@ -28,6 +28,7 @@ from crier_cli.check.checker import Checker
 from crier_cli.check.documents import MAX_BYTES
 from crier_cli.check.interfaces import NodeInterfaces
 from crier_cli.check.manifests import Finding
+from crier_cli.check.namespaces import report_ambiguous_namespaces
 from crier_cli.check.overlay import is_file_of_crier, list_targets
 from crier_cli.check.preflight.command import show_preflight
 from crier_cli.check.preflight.snapshot import Snapshot, read_snapshot
@@ -150,8 +151,10 @@ async def _check_cluster(files: Files, command: Command) -> Exit:
     lb_class = snapshot.lb_class if options.lb_class is None else options.lb_class
     cluster = await read_cluster(command, OF_ALLOCATION)
     reservations = await read_reservations(command.api, command.namespace)
-    default_namespace = options.given_namespace or read_context_namespace(options)
-    checker = _parse(options, files, lb_class, default_namespace)
+    named = options.given_namespace or read_context_namespace(options)
+    checker = _parse(options, files, lb_class, named or "default")
+    if not named:
+        report_ambiguous_namespaces(checker.manifests, snapshot)
     snapshot = await _add_files_of_crier(command, snapshot, checker)
     interfaces = NodeInterfaces(cluster, await _read_hosts(command, snapshot, checker))
     result = compute_preview(snapshot, cluster, reservations, checker, interfaces, lb_class)

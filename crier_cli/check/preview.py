@@ -1,8 +1,8 @@
 """Predicts what applying manifests would do to the Services, for `crier check --cluster FILE`.  Does no I/O.
 
 The controller's allocator first gets the cluster as it is, and then the applied objects one at a time
-(`overlay.py`), as the running controller would.  The speakers' planners say who announces each Service before
-and after, and `interfaces.py` whether these nodes can.  `judged.py` names the other changes.
+(`overlay.py`), as the running controller would.  `outages.py` says which Services would lose their
+announcement, and `judged.py` names the changes whose effect is not predicted.
 """
 
 from __future__ import annotations
@@ -13,22 +13,19 @@ from dataclasses import dataclass, replace
 from allocator.addresses.reconcile import Allocator
 from allocator.addresses.reservations import Reservation
 from allocator.addresses.status_write import addresses_in_status
-from crier.election.candidates import ServiceOptions
 from crier.inspect.cluster import ClusterState
 from crier.kube import resources as api
 from crier.kube.model.errors import Problem
 from crier.kube.model.pool import read_pools
-from crier.kube.model.service import Service
 from crier.policy.last_valid import LastValid
 from crier_cli.check.checker import Checker
-from crier_cli.check.interfaces import NodeInterfaces, Reach, explain_reach
+from crier_cli.check.interfaces import NodeInterfaces
 from crier_cli.check.manifests import Finding, Manifests
+from crier_cli.check.namespaces import report_late_namespaces
+from crier_cli.check.outages import AnnouncementChanges
 from crier_cli.check.overlay import NAME_LABEL, Overlay, Target, list_targets
-from crier_cli.check.preflight.announcements import ServiceAnnouncement, find_outage
 from crier_cli.check.preflight.forecast import Allocation, Forecast, ServiceChange
-from crier_cli.check.preflight.metallb import MetallbSetup
 from crier_cli.check.preflight.snapshot import Snapshot
-from crier_cli.check.preflight.speakers import CrierSpeakers, SpeakerSetup
 from crier_cli.common.allocation import configure
 
 
@@ -73,7 +70,7 @@ def compute_preview(
     overlay = Overlay(live, checker.manifests, lb_class)
     controller = _Controller(live, cluster, reservations, overlay, lb_class)
     before = controller.describe_start()
-    _report_late_namespaces(targets, live, checker.manifests)
+    report_late_namespaces(targets, live, checker.manifests)
     for target in targets:
         controller.apply(target)
     if deletions := overlay.delete_what_helm_would():
@@ -81,7 +78,7 @@ def compute_preview(
     _report_overlaps(controller.problems, checker.manifests)
     after = controller.finish()
 
-    announcements = _Announcements(
+    announcements = AnnouncementChanges(
         live, replace(live, configuration=overlay.configuration), before, after, interfaces, lb_class
     )
     served = [
@@ -184,80 +181,6 @@ class _Controller:
                 if holder in self.applied and address not in (*had, *table.requested.addresses_of(holder)):
                     return f"{why}, which is applied earlier and takes any address; apply {key} first"
         return why
-
-
-class _Announcements:
-    """Compares who announces each Service before and after."""
-
-    def __init__(
-        self,
-        live: Snapshot,
-        edited: Snapshot,
-        before: Allocation,
-        after: Allocation,
-        interfaces: NodeInterfaces,
-        lb_class: str,
-    ) -> None:
-        running = MetallbSetup.read(live, lb_class)
-        setup = SpeakerSetup(running.nodes, ServiceOptions(lb_class, running.behavior.ignore_exclude_lb))
-        self._old, self._new = CrierSpeakers(live, before, setup), CrierSpeakers(edited, after, setup)
-        self._before, self._after, self._interfaces = before.services, after.services, interfaces
-        self._unknown: set[str] = set()
-        """The L2Advertisements whose interfaces decide about a Service, but are not known to exist."""
-
-    def find_outage(self, key: str) -> str:
-        """Return why a Service that has addresses before and after would not be announced any more, or ""."""
-        old, new = self._before[key], self._after[key]
-        if not old.ingress_ips or not new.ingress_ips:
-            return ""
-        was, will_be = self._old.announce(key), self._new.announce(key)
-        # New addresses need new routes, and may be announced in another way.
-        is_comparable = new.ingress_ips == old.ingress_ips or not will_be.nodes
-        compared = ServiceAnnouncement(key, has_endpoints=True, before=was, after=will_be)
-        if why := find_outage(compared, self._new) if is_comparable else "":
-            return why
-        if not will_be.layer2 or (not was.layer2 and (will_be.bgp or not was.bgp)):
-            return ""
-        reached = min(self._list_reach(self._old, old, was.layer2)) if was.layer2 else Reach.LAN
-        choices = dict(self._new.list_advertisements(key, will_be.layer2))
-        for address in addresses_in_status(new):
-            reach = self._interfaces.find_reach(choices.items(), address)
-            if reach < min(reached, Reach.UNKNOWN):
-                return explain_reach(reach, choices.items(), address)
-            if reach is Reach.UNKNOWN and choices != dict(self._old.list_advertisements(key, was.layer2)):
-                self._unknown.update(each.name for ads in choices.values() for each in ads if each.interfaces)
-        return ""
-
-    def _list_reach(self, speakers: CrierSpeakers, service: Service, nodes: Sequence[str]) -> list[Reach]:
-        return [
-            self._interfaces.find_reach(speakers.list_advertisements(service.key, nodes), address)
-            for address in addresses_in_status(service)
-        ]
-
-    def is_missing(self, key: str) -> bool:
-        """Return whether a Service would have an address that no node announces."""
-        if not (service := self._after[key]).ingress_ips:
-            return False
-        will_be = self._new.announce(key)
-        return not will_be.bgp and Reach.NO_INTERFACE in self._list_reach(self._new, service, will_be.layer2)
-
-    def describe_unknown(self) -> list[str]:
-        why = "spec.interfaces, because not all speakers report their interfaces"
-        return [f"L2Advertisement {name}: {why}" for name in sorted(self._unknown)]
-
-
-def _report_late_namespaces(targets: Sequence[Target], live: Snapshot, manifests: Manifests) -> None:
-    """Report each Service that comes before its new namespace."""
-    missing = {each.key.name for each in targets if each.key.resource is api.NAMESPACES}
-    missing -= live.namespace_labels.keys()
-    for source, (resource, namespace, name) in targets:
-        if resource is api.NAMESPACES:
-            missing.discard(name)
-        elif resource is api.SERVICES and namespace in missing:
-            cause = (
-                f"metadata.namespace: {namespace} does not exist yet, so the API server refuses the Service"
-            )
-            manifests.report(source, cause, "put the Namespace before it")
 
 
 def _report_overlaps(problems: Iterable[Problem], manifests: Manifests) -> None:

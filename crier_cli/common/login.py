@@ -24,7 +24,7 @@ def log_in(options: argparse.Namespace, *, may_prompt: bool = True) -> Transport
 
 
 def read_context_namespace(options: argparse.Namespace) -> str:
-    """Return the namespace that kubectl would use without -n.  Call it after `log_in` has succeeded."""
+    """Return the namespace that the context names, or "".  Call it after `log_in` has succeeded."""
     return find_default_namespace(options.kubeconfig, options.context or "")
 
 

@@ -382,6 +382,16 @@ def test_the_namespace_comes_from_the_flag_or_the_context(stage, tmp_path, flags
     assert (done.returncode, "default/web would lose" in done.stdout) == (status, bool(status)), done
 
 
+def test_without_either_a_service_that_exists_in_another_namespace_is_an_error(stage, tmp_path):
+    stage.rest.create(api.NAMESPACES.path(), {"metadata": {"name": "preview"}})
+    stage.rest.create(api.SERVICES.path("preview"), service_manifest("cart", {"namespace": "preview"}))
+    file = tmp_path / "cart.yaml"
+    file.write_text(yaml.safe_dump(service_manifest("cart", {"namespace": None})))
+    done = crier(stage.kubeconfig, "check", "--cluster", str(file), "--timeout=30")
+    stage.rest.delete(api.SERVICES.path("preview", "cart"))
+    assert (done.returncode, "may be meant for preview/cart" in done.stdout) == (1, True), done
+
+
 def test_the_summary_does_not_say_that_nothing_would_change_if_a_field_was_not_judged(stage, tmp_path):
     file = tmp_path / "web.yaml"
     web = service_manifest("web", loadBalancerSourceRanges=["10.0.0.0/8"])
