@@ -147,6 +147,10 @@ static __noinline int handle_answer(struct frame *frame, node_t sender)
 /* Sends a datagram of a provisional flow to a node that may have had the flow first, or returns UNHANDLED. */
 static __noinline int handle_provisional(struct frame *frame, struct flow *flow, node_t sender)
 {
+    if (sender && is_question(frame->packet.ip.ttl))
+        doubt_idle_flow(frame, flow);
+    if (!is_provisional(flow))
+        return UNHANDLED;
     struct step step = search_again(frame, flow, sender);
     struct peer *peer = step.node ? find_peer(frame->link->interface, step.node) : NULL;
     return peer ? send_to(frame, peer->mac, step.signal) : UNHANDLED;
@@ -223,10 +227,8 @@ SEC("tc") int crier_ingress(struct __sk_buff *skb)
         if (!sender)
             return DROP;
     }
-    if (sender && is_question(ttl))
-        doubt_idle_flow(&frame, flow);
     int verdict = handle_answer(&frame, sender);
-    if (verdict == UNHANDLED && decides && is_provisional(flow))
+    if (verdict == UNHANDLED && decides && flow && !flow->node)
         verdict = handle_provisional(&frame, flow, sender);
     if (verdict != UNHANDLED)
         return verdict;
