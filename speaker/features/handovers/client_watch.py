@@ -159,7 +159,7 @@ class ClientWatch:
         async with trio.open_nursery() as nursery:
             for arguments in due[:MAX_TESTS]:
                 nursery.start_soon(test, *arguments)
-        if due:
+        if any(kind.protocol == "TCP" for _, _, kind in due):
             self._sampler.take()  # discard the attempts that began before these tests
 
     async def _test_port(self, key: str, former_owner: str, kind: ClientKind) -> Tally:
