@@ -1,36 +1,32 @@
 """Runs the shipped alerts in a real Prometheus, through routine work and through outages.
 
-Prometheus runs on the lab's client.  A file of targets stands for the discovery of pods.  The lab has no
-garbage collector, so a speaker's objects outlive its pod.
+The lab has no garbage collector, so a speaker's objects outlive its pod.
 """
 
 from __future__ import annotations
 
-import http.client
 import json
 import re
 import signal
 import time
-import urllib.parse
 from collections.abc import Iterator
-from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
 from lab.cluster import Cluster, ClusterSettings, Programs, our_programs
 from lab.faults.stage import Stage
-from lab.host import netns, run_directory
+from lab.host import run_directory
 from lab.node.kubelet import SYSTEM, slice_manifest
 from lab.services import parse_services, pool_manifests
 from tests.e2e.lab import remove_cluster
+from tests.e2e.prometheus import METRICS_PORT, Prometheus
 from tests.manifests.metrics import RULES
 from tests.tools.waiting import PATIENCE, eventually, until
 
 pytestmark = [pytest.mark.system, pytest.mark.alone]  # a speaker must restart within two `MINUTE`s
 
 MINUTE = 5
-METRICS_PORT, QUERY_PORT = 7472, 9090
 ALERTS = 'alertname!~"CrierLoopLate|CrierGossipUnhealthy"'
 """Leaves out the alerts about an overloaded machine, which a test machine may be."""
 FIRING = f'ALERTS{{{ALERTS},alertstate="firing"}}'
@@ -42,23 +38,7 @@ METALLB = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}"
 APPS = [replace(WEB, name=f"app-{number}", families=("IPv4",)) for number in range(40)]
 
 
-class Prometheus:
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._directory = directory = cluster.run.directory / "prometheus"
-        directory.mkdir()
-        configuration = {
-            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-            "rule_files": ["rules.yaml"],
-            "scrape_configs": [{"job_name": "crier", "file_sd_configs": [{"files": ["pods.json"]}]}],
-        }
-        (directory / "rules.yaml").write_text(json.dumps(RULES), encoding="utf-8")
-        (directory / "prometheus.yaml").write_text(json.dumps(configuration), encoding="utf-8")
-        self.discover(*cluster.lan.nodes)
-        command = ["prometheus", f"--config.file={directory}/prometheus.yaml"]
-        command += [f"--storage.tsdb.path={directory}/data", f"--web.listen-address=127.0.0.1:{QUERY_PORT}"]
-        cluster.processes.start("prometheus", command, namespace=cluster.lan.client.netns)
-
+class Alerts(Prometheus):
     def speed_up(self) -> None:
         """Let a minute of the rules last `MINUTE` seconds, except in the alert of the self-checks."""
 
@@ -69,36 +49,6 @@ class Prometheus:
         groups = [{**group, "rules": list(map(scale, group["rules"]))} for group in RULES["groups"]]
         (self._directory / "rules.yaml").write_text(json.dumps({"groups": groups}), encoding="utf-8")
         self._cluster.processes.all["prometheus"].send(signal.SIGHUP)
-
-    def discover(self, *nodes: str) -> None:
-        """Scrape the controller and these nodes' speakers.  Each new process is a new pod."""
-        lan, processes = self._cluster.lan, self._cluster.processes.all
-        hosts = {"controller": lan.control_plane, **{f"speaker-{node}": lan.nodes[node] for node in nodes}}
-        targets = [
-            {
-                "targets": [f"{host.ipv4}:{METRICS_PORT}"],
-                "labels": {
-                    "namespace": SYSTEM,
-                    "container": name.partition("-")[0],
-                    "pod": f"{name}-{processes[name].pid}",
-                },
-            }
-            for name, host in hosts.items()
-        ]
-        (self._directory / "next").write_text(json.dumps(targets), encoding="utf-8")
-        (self._directory / "next").rename(self._directory / "pods.json")
-
-    def query(self, expression: str) -> list[dict[str, str]]:
-        """Return the labels of each series."""
-
-        def send() -> list[dict[str, str]]:
-            with closing(http.client.HTTPConnection("127.0.0.1", QUERY_PORT, timeout=PATIENCE)) as connection:
-                connection.request("GET", f"/api/v1/query?query={urllib.parse.quote(expression)}")
-                response = connection.getresponse()
-                assert response.status == 200, response.read()
-                return [each["metric"] for each in json.load(response)["data"]["result"]]
-
-        return netns.inside(self._cluster.lan.client.netns, send)
 
     async def wait_until_healthy(self, services: int) -> None:
         """Wait for new scrapes of all pods, in which these many Services are announced and no alert pends."""
@@ -136,7 +86,7 @@ def create_apps(cluster: Cluster) -> None:
         )
 
 
-async def upgrade(cluster: Cluster, prometheus: Prometheus) -> None:
+async def upgrade(cluster: Cluster, prometheus: Alerts) -> None:
     cluster.kill_controller()
     await cluster.processes.all["controller"].wait(PATIENCE)
     await cluster.start_controller()
@@ -145,7 +95,7 @@ async def upgrade(cluster: Cluster, prometheus: Prometheus) -> None:
     prometheus.discover(*cluster.lan.nodes)
 
 
-async def drain(cluster: Cluster, prometheus: Prometheus, node: str) -> None:
+async def drain(cluster: Cluster, prometheus: Alerts, node: str) -> None:
     cluster.kubelet.cordon(node, True)
     await until(lambda: not prometheus.query(f'metallb_speaker_announced{{node="{node}"}}'))
     cluster.kubelet.cordon(node, False)
@@ -153,7 +103,7 @@ async def drain(cluster: Cluster, prometheus: Prometheus, node: str) -> None:
 
 async def test_no_alert_fires_in_routine_and_one_in_each_outage(cluster: Cluster) -> None:
     await cluster.start(lambda _: None)
-    prometheus, api = Prometheus(cluster), cluster.kubelet.api
+    prometheus, api = Alerts(cluster), cluster.kubelet.api
     services = {service.key for service in (WEB, *APPS)}
     await prometheus.wait_until_healthy(1)
 

@@ -223,43 +223,43 @@ spec:
       interval: 15s
       rules:
         # Each port's numbers in the last minute, on all nodes. Five points of a subquery work with any scrape interval up to 1m.
-        - record: port:crier_client_replies:1m
+        - record: port:crier_client_replies:sum1m
           expr: sum by (ip, protocol, port) (increase(crier_speaker_client_replies_total{ip!="other"}[74s:15s]))
-        - record: port:crier_client_refusals:1m
+        - record: port:crier_client_refusals:sum1m
           expr: sum by (ip, protocol, port) (increase(crier_speaker_client_refusals_total[74s:15s]))
-        - record: port:crier_client_failures:1m
+        - record: port:crier_client_failures:sum1m
           # After a restart or a move, only Prometheus knows that a silent UDP port used to reply.
           expr: >-
-            sum by (ip, protocol, port) (increase(crier_speaker_client_attempts_total[74s:15s])) - port:crier_client_replies:1m
+            sum by (ip, protocol, port) (increase(crier_speaker_client_attempts_total[74s:15s])) - port:crier_client_replies:sum1m
             and on (ip, protocol, port) max_over_time(crier_speaker_client_reliable_udp_port[15m])
             or sum by (ip, protocol, port) (increase(crier_speaker_client_failures_total[74s:15s]))
-        - record: port:crier_client_failures_times_replies:1m
-          expr: port:crier_client_failures:1m * port:crier_client_replies:1m
-        - record: port:crier_client_usual_failures:1m
+        - record: port:crier_client_failures_times_replies:sum1m
+          expr: port:crier_client_failures:sum1m * port:crier_client_replies:sum1m
+        - record: port:crier_client_usual_failures:sum1m
           # The failures that the port has had while it replied, as of denied hosts. Those of an outage count for little.
           expr: >-
-            max_over_time(port:crier_client_failures_times_replies:1m[1h]) / (max_over_time(port:crier_client_replies:1m[1h]) > 0)
-            or 0 * port:crier_client_replies:1m
+            max_over_time(port:crier_client_failures_times_replies:sum1m[1h]) / (max_over_time(port:crier_client_replies:sum1m[1h]) > 0)
+            or 0 * port:crier_client_replies:sum1m
         - alert: CrierClientsFail
           expr: |-
             (
               # For two minutes, there have been more failures than usual,
-              min_over_time(port:crier_client_failures:1m[110s]) > 1.5 * port:crier_client_usual_failures:1m
-              and port:crier_client_replies:1m offset 105s
+              min_over_time(port:crier_client_failures:sum1m[110s]) > 1.5 * port:crier_client_usual_failures:sum1m
+              and port:crier_client_replies:sum1m offset 105s
               # and either half of the replies have just gone,
               and (
-                port:crier_client_replies:1m < avg_over_time(port:crier_client_replies:1m[10m]) / 2
+                port:crier_client_replies:sum1m < avg_over_time(port:crier_client_replies:sum1m[10m]) / 2
                 # or a port that has replied at any time has begun to refuse, as after a quiet night.
-                or port:crier_client_refusals:1m > port:crier_client_replies:1m
+                or port:crier_client_refusals:sum1m > port:crier_client_replies:sum1m
                 and on (ip, protocol, port) max_over_time(crier_speaker_client_replies_total[1h]) > 0
-                unless max_over_time(port:crier_client_refusals:1m[1h] offset 3m) > 0
+                unless max_over_time(port:crier_client_refusals:sum1m[1h] offset 3m) > 0
               )
               # The alert then stays for as long as the port exists,
               or max by (ip, protocol, port) (ALERTS{alertname="CrierClientsFail"})
-              and last_over_time(port:crier_client_replies:1m[5m])
+              and last_over_time(port:crier_client_replies:sum1m[5m])
             )
             # until the replies outnumber the unusual failures.
-            unless (port:crier_client_replies:1m > 0) > port:crier_client_failures:1m - port:crier_client_usual_failures:1m
+            unless (port:crier_client_replies:sum1m > 0) > port:crier_client_failures:sum1m - port:crier_client_usual_failures:sum1m
           labels:
             severity: critical
           annotations:
