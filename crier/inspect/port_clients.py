@@ -45,7 +45,7 @@ class PortClients(msgspec.Struct, frozen=True):
     state: str = ""
     """`served`, `partial`, `failing` or `unreplied`; "" if handshakes get a reply, but none is completed."""
     attempts: int = 0
-    """With `failing` and `unreplied`, those since the last reply.  Otherwise the most recent ones."""
+    """The most recent ones; with `failing` and `unreplied`, only those since the last reply."""
     unreplied: int = msgspec.field(default=0, name="failures")
     """How many of `attempts` have got no reply."""
     refusals: int = 0

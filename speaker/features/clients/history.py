@@ -22,6 +22,7 @@ replying to fewer for five minutes.  The first rule that applies gives the state
 from __future__ import annotations
 
 from collections import deque
+from itertools import takewhile
 from math import inf
 from typing import Final, NamedTuple
 
@@ -38,7 +39,7 @@ FAILURE_LIFETIME: Final = 30.0
 PARTIAL_LIFETIME: Final = 5.0
 """The same if other attempts get replies."""
 RECENT_READINGS: Final = 10
-"""Number of readings with attempts, of the last minute, over which a share is taken."""
+"""Number of readings with attempts, of the last minute, that give the state."""
 UNDER_WAY: Final = 0.05
 """Share of a reading's attempts whose replies may come with the next one."""
 MANY_ATTEMPTS: Final = 20
@@ -70,9 +71,7 @@ class PortHistory:
         self._waiting = 0
         """The attempts that may still get their reply."""
         self._readings: deque[tuple[float, Counts]] = deque(maxlen=RECENT_READINGS)
-        self._since_reply, self._unjudged = Counts(), Counts()
-        self._failing_since = self._failed_at = self._unreplied_at = -inf
-        self._reliable_until = -inf
+        self._unjudged, self._reliable_until = Counts(), -inf
         self.is_reliable = False
         self._served_at = {ON_LAN: -inf, ROUTED: -inf}
         self._stalled_at = {ON_LAN: -inf, ROUTED: -inf}
@@ -86,7 +85,6 @@ class PortHistory:
         counts = Counts(ended + silent, counted.replies, counted.refusals, failures)
         if counts.attempts:
             self._readings.append((now, counts))
-            self._extend_series(counts, now)
             self._judge_reliability(counts, now)
         for origin, served, stalls in (
             (ON_LAN, counted.served_on_lan, counted.stalls_on_lan),
@@ -106,17 +104,6 @@ class PortHistory:
         under_way = min(counted.attempts, max(counted.attempts - ended, 0) + 1 + int(UNDER_WAY * ended))
         self._waiting = min(waiting, under_way)
         return waiting - self._waiting
-
-    def _extend_series(self, counts: Counts, now: float) -> None:
-        """Count the attempts since the last reply.  A long pause begins the series again."""
-        if counts.replies or now > self._unreplied_at + RECENT:
-            self._since_reply = Counts()
-        if counts.replies:
-            return
-        if counts.failures:
-            is_first = not self._since_reply.failures or now > self._failed_at + RECENT
-            self._failing_since, self._failed_at = now if is_first else self._failing_since, now
-        self._since_reply, self._unreplied_at = self._since_reply.plus(counts), now
 
     def _judge_reliability(self, counts: Counts, now: float) -> None:
         """Judge only after a reply, so that a dead port stays reliable."""
@@ -141,21 +128,23 @@ class PortHistory:
 
     def _decide(self, now: float) -> tuple[str, Counts, float]:
         """Return the state, the attempts that show it, and the time of the last evidence."""
-        series = self._since_reply
-        has_lasted = self._failed_at >= max(self._failing_since + MIN_FAILING_TIME, now - FAILURE_LIFETIME)
-        if series.failures >= MIN_FAILURES and has_lasted:
-            return port_clients.FAILING, series, self._failed_at
-        readings = [(at, counts) for at, counts in self._readings if now <= at + RECENT]
-        recent = Counts().plus(*(counts for _, counts in readings))
-        failed_at = [at for at, counts in readings if counts.failures]
-        is_notable = recent.replies and recent.failures >= max(
-            MIN_FAILURES, MIN_FAILURE_RATE * recent.attempts
-        )
-        if is_notable and failed_at[-1] >= max(failed_at[0] + MIN_FAILING_TIME, now - PARTIAL_LIFETIME):
-            return port_clients.PARTIAL, recent, failed_at[-1]
-        served_at = max(self._served_at.values())
-        if now <= served_at + RECENT and not series.failures:
-            return port_clients.SERVED, recent, served_at
-        if series.attempts and now <= self._unreplied_at + FAILURE_LIFETIME:
-            return port_clients.UNREPLIED, series, self._unreplied_at
-        return "", recent, now
+        recent = [(at, counts) for at, counts in reversed(self._readings) if now <= at + RECENT]
+        since_reply = list(takewhile(lambda reading: not reading[1].replies, recent))
+        total, unreplied = (Counts().plus(*(counts for _, counts in each)) for each in (recent, since_reply))
+        if now <= (failed_at := _find_last_failure(since_reply)) + FAILURE_LIFETIME:
+            return port_clients.FAILING, unreplied, failed_at
+        is_notable = total.replies and total.failures >= MIN_FAILURE_RATE * total.attempts
+        if is_notable and now <= (failed_at := _find_last_failure(recent)) + PARTIAL_LIFETIME:
+            return port_clients.PARTIAL, total, failed_at
+        if now <= (served_at := max(self._served_at.values())) + RECENT and not unreplied.failures:
+            return port_clients.SERVED, total, served_at
+        if since_reply and now <= since_reply[0][0] + FAILURE_LIFETIME:
+            return port_clients.UNREPLIED, unreplied, since_reply[0][0]
+        return "", total, now
+
+
+def _find_last_failure(newest_first: list[tuple[float, Counts]]) -> float:
+    """Return the time of the last failure in these readings; -inf if there are too few, or too briefly."""
+    times = [at for at, counts in newest_first if counts.failures]
+    are_enough = sum(counts.failures for _, counts in newest_first) >= MIN_FAILURES
+    return times[0] if are_enough and times[0] >= times[-1] + MIN_FAILING_TIME else -inf
