@@ -11,6 +11,7 @@ Events expire after an hour, so `list_moves` adds the last moves that each Servi
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import astuple, dataclass, replace
@@ -21,8 +22,9 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from crier.diagnosis.metallb_messages import read_announcement
+from crier.election.move_causes import MoveCause
 from crier.inspect.objects import Event
-from crier.kube.model.announcement import BEGAN, ENDED, WHY
+from crier.kube.model.announcement import BEGAN, CAUSE, ENDED, WHY
 from crier.kube.model.service import Service
 from crier.kube.model.timestamps import format_time, parse_time
 
@@ -34,6 +36,10 @@ OUTAGE_START_REASONS: Final = frozenset({ENDED, "addressUnanswered"})
 """Reasons of Events after which no node serves a Service: it is not announced, or gets no ARP reply."""
 OUTAGE_END_REASONS: Final = frozenset({BEGAN, "addressAnsweredWell"})
 """Reasons of Events after which a node serves the Service again."""
+NO_RECORD: Final = "no other speaker has it"
+"""Why a speaker starts to announce a Service if no speaker remembers an owner, because all have been down."""
+START_TIME: Final = 10.0
+"""Seconds in which starting speakers announce all VIPs.  What was seen in that time belongs to the start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +76,8 @@ class Outage:
     """Time at which it ended; "" while it lasts."""
     why: str
     """The reason that the speaker gives; "" if it gives none."""
+    is_certain: bool = True
+    """False if no speaker ran or answered.  Then `begin` is the last time at which the Service was served."""
 
 
 def list_moves(
@@ -86,12 +94,24 @@ def list_moves(
         for each in service.past_moves
         if each.at <= latest
     ]
-    for move in remembered:
+    for index, move in enumerate(remembered):
         others = of_events.get(move.service, [])
         nearest = min(others, key=partial(_count_seconds_apart, move), default=None)
         if nearest is not None and _count_seconds_apart(move, nearest) <= SAME_MOVE_TIME:
             others.remove(nearest)
+        else:
+            nearest = move
+        remembered[index] = _complete_double_failure(move, nearest)
     return tuple(sorted(chain(remembered, *of_events.values()), key=lambda move: move.at, reverse=True))
+
+
+def _complete_double_failure(move: Move, of_event: Move) -> Move:
+    """Correct a move in which a Service remembers two quick failures as one, from the first node."""
+    if move.cause != MoveCause.OWNER_FAILED:
+        return move
+    if of_event.before and of_event.before in of_event.why:
+        return replace(move, before=of_event.before, why=of_event.why)
+    return move if move.before in move.why else replace(move, why=f"it left {move.before}; then {move.why}")
 
 
 def _count_seconds_apart(move: Move, of_event: Move) -> float:
@@ -190,23 +210,47 @@ class _Occurrence(NamedTuple):
     service: str
     ends_outage: bool
     why: str
+    cause: str
 
 
-def reconstruct_outages(events: Iterable[Event]) -> tuple[Outage, ...]:
-    """Return the periods in which no node served a Service, sorted by their start."""
+def reconstruct_outages(
+    events: Iterable[Event], seen_at: Sequence[str] = (), unreported: Iterable[str] = ()
+) -> tuple[Outage, ...]:
+    """Return the periods in which no node served a Service, or none is known to have, sorted by their start.
+
+    If all speakers die, none writes an Event.  Only their next start shows that, and not when it happened.
+    `seen_at`: sorted times at which speakers ran.  `unreported`: the Services for which none answers now.
+    """
     occurrences = sorted(
         _Occurrence(
-            at, event.revision, event.about, event.reason in OUTAGE_END_REASONS, event.facts.get(WHY, "")
+            at,
+            event.revision,
+            event.about,
+            event.reason in OUTAGE_END_REASONS,
+            event.facts.get(WHY, ""),
+            event.facts.get(CAUSE, ""),
         )
         for event in events
         if event.reason in OUTAGE_START_REASONS | OUTAGE_END_REASONS
         for at in {event.first, event.last} - {""}
     )
     ongoing: dict[str, Outage] = {}
-    ended = []
+    ended, served_at = [], dict[str, str]()
+
+    def make_gap(service: str, end: str, earlier: Sequence[str]) -> Outage:
+        begin = max([served_at.get(service, ""), *earlier[-1:]])
+        return Outage(service, begin, end, "no speaker reported on it", is_certain=False)
+
     for each in occurrences:
         if not each.ends_outage:
             ongoing.setdefault(each.service, Outage(each.service, begin=each.at, end="", why=each.why))
         elif each.service in ongoing:
             ended.append(replace(ongoing.pop(each.service), end=each.at))
+        elif each.service in served_at and (each.cause or each.why) in (MoveCause.NO_SPEAKER, NO_RECORD):
+            with suppress(ValueError):
+                count = bisect_left(seen_at, format_time(parse_time(each.at) - START_TIME))
+                ended.append(make_gap(each.service, each.at, seen_at[:count]))
+        served_at[each.service] = each.at
+    gaps = (make_gap(service, "", seen_at) for service in unreported if service not in ongoing)
+    ended += (gap for gap in gaps if gap.begin)
     return tuple(sorted([*ended, *ongoing.values()], key=lambda outage: (outage.begin, outage.service)))

@@ -9,10 +9,11 @@ fields may be added, but no field may be removed or get another meaning.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from crier.diagnosis.checks.programs import explain_total_silence
 from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
@@ -27,13 +28,14 @@ from crier.diagnosis.lines import (
 )
 from crier.diagnosis.message import Message
 from crier.diagnosis.scales import STATUS_OF_SEVERITY, StatusSeverity
+from crier.diagnosis.transitions import list_changing_services
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy
 from crier.ops.text import short_list
 
-MAX_MOVES: Final = 200
+MAX_MOVES: Final = 1000
 """Largest number of moves, and of outages, in an overview."""
 
 
@@ -115,7 +117,7 @@ class Overview:
     moves: tuple[Move, ...]
     """The last changes of the nodes that announce Services, the newest first."""
     outages: tuple[Outage, ...] = field(default=(), kw_only=True)
-    """The times in which no node served a Service."""
+    """The times in which no node served a Service, or none is known to have, the newest last."""
     problems: tuple[Problem, ...]
     """One entry for each cause, the most important first."""
     versions: tuple[VersionLine, ...] = ()
@@ -136,11 +138,12 @@ class Overview:
         return "Not tested: whether the routers accept the routes." if is_routed else ""
 
 
-def overview(cluster: ClusterState) -> Overview:
-    """Run all checks, and return the summary of the cluster."""
+def overview(cluster: ClusterState, seen_at: Sequence[str] = ()) -> Overview:
+    """Run all checks, and return the summary.  `seen_at`: earlier times at which speakers announced VIPs."""
     # A `Survey` computes the table rows of nodes, pools and VIPs, which the checks use, too.
-    survey = Survey(cluster)
-    findings = [finding for finding in diagnose(survey) if finding.severity != "ok" and not finding.is_effect]
+    survey = Survey(cluster, list_changing_services(cluster.read_part))
+    silence = list(explain_total_silence(survey))
+    findings = silence + [each for each in diagnose(survey) if each.severity != "ok" and not each.is_effect]
     owners = {service: vip.owner for vip in survey.vips for service in vip.services}
     controllers = tuple(map(controller_line, cluster.controllers))
     return Overview(
@@ -153,7 +156,7 @@ def overview(cluster: ClusterState) -> Overview:
         moves=list_moves(cluster.read_part.services.values(), cluster.events, owners, cluster.read_at)[
             :MAX_MOVES
         ],
-        outages=reconstruct_outages(cluster.events)[-MAX_MOVES:],  # the newest are last
+        outages=reconstruct_outages(cluster.events, seen_at, owners if silence else ())[-MAX_MOVES:],
         problems=tuple(
             Problem.from_finding(each.for_all_subjects()) for each in findings if each.severity != "skipped"
         ),

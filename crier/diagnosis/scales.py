@@ -73,7 +73,7 @@ HEALTH_IN_WORDS: Final[Mapping[str, str]] = {
     ANNOUNCED: "only the owner answers, but no client shows whether it works",
     "failing": "it reaches its node, but its clients get no reply",
     "partial": "some of its clients get no reply",
-    "moving": "it is moving to another node",
+    "moving": "it is starting, or moving to another node",
     "unanswered": "no host answers",
     "several": "several nodes answer",
     "conflict": "another host uses the address",

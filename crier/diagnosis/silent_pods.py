@@ -34,13 +34,17 @@ def is_port_taken(pod: ProgramPod, error: str) -> bool:
     return pod.component == "speaker" and bool(is_foreign) and "timeout" not in error
 
 
-def list_causes(pod: ProgramPod, error: str, *, may_be_down: bool = False) -> tuple[str, ...]:
+def list_causes(
+    pod: ProgramPod, error: str, *, is_direct: bool, may_be_down: bool = False
+) -> tuple[str, ...]:
     """Return the causes that the error does not rule out, the likeliest first.
 
+    `is_direct`: the request has not gone through the API server.
     `may_be_down`: no other speaker has said whether it reaches the pod's node.
     """
     port = f"port {pod.metrics_port}"
-    firewall = f"a network policy or firewall blocks the API server's access to {port}"
+    access = "access" if is_direct else "the API server's access"
+    firewall = f"a network policy or firewall blocks {access} to {port}"
     if is_port_taken(pod, error):
         return (f"another program on the node has {port}",)
     if lacks_route_to_api(error):

@@ -14,7 +14,7 @@ REASON_TEXTS: Final[Mapping[Reason, str]] = {
     Reason.WAITS: "it keeps the VIP while a preferred node must wait",
     Reason.PASSED_TEST: "it passed a test when the VIP had to leave its node",
     Reason.PREFERRED: "preferredNodeSelectors prefers it",
-    Reason.PLACED: "it was chosen last, which Crier records in crier.dev/node",
+    Reason.PLACED: "the VIP was put there, and nothing has called for a move since",
     Reason.KEEPS_CONNECTIONS: "it can keep the open connections",
     Reason.READY_POD: "it has a ready pod of the Service",
     Reason.FEWEST_VIPS: "it has the fewest VIPs",

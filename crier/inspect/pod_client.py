@@ -84,7 +84,7 @@ class PodClient:
         urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
         self._api = api
         self._namespace = namespace
-        self._via = via
+        self.via = via
         self.timeout = timeout
         self.on_progress: Callable[[], None] = lambda: None
         """Called at the end of each request."""
@@ -128,9 +128,9 @@ class PodClient:
 
     async def _fetch(self, pod: ProgramPod, path: str, document_type: type[T], timeout: float) -> T:
         timeout = min(timeout, self.timeout)
-        token_header = PROXIED_TOKEN if self._via is Via.PROXY else "Authorization"
+        token_header = PROXIED_TOKEN if self.via is Via.PROXY else "Authorization"
         headers = {token_header: f"Bearer {await self._get_token()}"}
-        get = self._through_proxy if self._via is Via.PROXY else self._directly
+        get = self._through_proxy if self.via is Via.PROXY else self._directly
         sent_at, scope = trio.current_time(), trio.move_on_after(timeout)
         self._pending[scope] = pod, sent_at
         try:

@@ -24,7 +24,7 @@ import trio
 
 from crier.inspect.cluster import ClusterState, Controller, Speaker
 from crier.inspect.objects import Event, ProgramPod
-from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable, add_query
+from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable, Via, add_query
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS, MAX_LISTED, DocumentCompleter
 from crier.inspect.speaker_documents import (
     ControllerDocument,
@@ -214,6 +214,7 @@ class ClusterReader:
             surroundings=surroundings,
             invalid_objects=dict(sorted(self._invalid_objects.items())),
             forbidden_kinds=frozenset(self._forbidden_kinds),
+            is_read_directly=self._pods.via is Via.NODE,
         ).with_services({service.key: service for service in objects.get("services", ())})
 
     async def _list_events(self, source: Source, options: ReadOptions) -> None:

@@ -35,10 +35,9 @@ def section(title: str, count: str, body: str) -> str:
     return f"<section><h2>{escape_html(title)}{small}</h2>{body}</section>"
 
 
-def collapsible(name: str, summary: str, body: str, *, is_open: bool = False) -> str:
+def collapsible(name: str, summary: str, body: str) -> str:
     """Return a collapsible part.  `name`: its id, which keeps it open when the page is refreshed."""
-    state = " open" if is_open else ""
-    return f'<details id="{escape_html(name)}"{state}><summary>{summary}</summary>{body}</details>'
+    return f'<details id="{escape_html(name)}"><summary>{summary}</summary>{body}</details>'
 
 
 def table(

@@ -13,17 +13,20 @@ from __future__ import annotations
 
 import base64
 import hashlib
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 from importlib import resources
 from typing import Final
 
 from allocator.features.page import timeline
 from allocator.features.page.elements import Row, collapsible, coloured_node, section, state_badge, table
+from crier.diagnosis.history import Move
 from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, format_large_count
 from crier.diagnosis.overview import Overview, Problem
 from crier.diagnosis.scales import HEALTH_IN_WORDS
 from crier.diagnosis.vips import VipLine
+from crier.election.ranking import Reason
 from crier.election.reason_texts import describe_owner
 from crier.ops.text import escape_html
 
@@ -32,13 +35,12 @@ MAX_ROWS: Final = 1000
 MAX_LISTED_SHARES: Final = 10
 """Largest number of nodes whose shares of a VIP's connections (`--balance`) are listed."""
 MAX_UNGROUPED_VIPS: Final = 20
-"""If there are more VIPs, they are grouped by health and pool."""
+"""If there are more VIPs, they are grouped by pool, and the faulty ones are also listed on top."""
 MAX_NODES: Final = 12
 """If there are more nodes, those without problems are folded."""
 MAX_PROBLEMS: Final = 50
 MAX_NAMED: Final = 200
 """Largest number of addresses that a problem names."""
-MAX_SHOWN_MOVES: Final = 50
 PALETTE: Final = 8
 """Number of colours for nodes in the style sheet."""
 
@@ -91,7 +93,7 @@ def page(
         parts = {
             "summary": _summary(overview),
             "problems": _problems("Problems", problems) + _problems("Hints", hints),
-            "vips": _vips(overview.vips, colours),
+            "vips": _vips(overview, colours),
             "rest": "\n".join(_sections_below_vips(overview, colours, connections or {})),
         }
     parts |= {"tone": tone, "verdict": verdict, "notice": notice, "version": escape_html(version)}
@@ -105,29 +107,24 @@ def _count(number: int, noun: str) -> str:
 def _sections_below_vips(
     overview: Overview, colours: Mapping[str, int], connections: Mapping[str, int]
 ) -> Iterable[str]:
-    period = "in the last hour; before a Service's last five moves, some can be missing"
+    period = "Services that got a node or had an outage in the last hour; older moves can be missing"
     yield section("Who served", period, timeline.draw(overview, colours))
     if overview.moves:
-        yield section("Moves", "the newest first", _moves(overview, colours))
+        yield section("Moves", f"the newest {len(overview.moves)}", _moves(overview, colours))
     yield '<div class="two">'
     yield section("Nodes", f"{len(overview.nodes)}", _nodes(overview.nodes, colours, connections))
     yield section("Pools", f"{len(overview.pools)}", _pools(overview.pools))
     yield "</div>"
     yield section("Controllers", "", _controllers(overview.controllers))
-    if overview.unchecked:
-        names = escape_html(", ".join(overview.unchecked))
-        yield section("Not checked here", "crier doctor runs more checks", f'<p class="none">{names}</p>')
 
 
 def _judge(overview: Overview) -> tuple[str, str]:
     """Return the colour and the words for the header and the tab's title."""
-    errors = sum(problem.severity == "error" for problem in overview.problems)
-    warnings = sum(problem.severity == "warning" for problem in overview.problems)
-    if errors:
-        return "bad", _count(errors, "problem")
-    if warnings:
-        return "warn", _count(warnings, "warning")
-    return "good", "no problems found"
+    count = sum(problem.severity != "info" for problem in overview.problems)
+    if not overview.healthy:
+        is_silent = {node.responding for node in overview.nodes if node.speaker} == {False}
+        return "bad", "no speaker answers" if is_silent else _count(count, "problem")
+    return ("warn", _count(count, "warning")) if count else ("good", "no problems found")
 
 
 def _summary(overview: Overview) -> str:
@@ -153,7 +150,7 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
         if words:
             parts.append(f'<p class="remedy">{escape_html(words)}{":" if command else ""}</p>')
         if command:
-            button = '<button class="copy" aria-label="Copy the command">Copy</button>'
+            button = f'<button class="copy" aria-label="Copy {escape_html(command)}">Copy</button>'
             parts.append(f'<div class="command"><pre>{escape_html(command)}</pre>{button}</div>')
         if len(problem.addresses) > 1:
             more = len(problem.addresses) - MAX_NAMED
@@ -166,43 +163,49 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
         entries.append(f"<li>{state_badge(problem.severity)}<div>{''.join(parts)}</div></li>")
     hidden = len(problems) - MAX_PROBLEMS
     count = f"the first {MAX_PROBLEMS} of {len(problems)}" if hidden > 0 else f"{len(problems)}"
-    return section(title, count, f"<ul>{''.join(entries)}</ul>")
+    return section(title, count, f'<ul class="problems">{"".join(entries)}</ul>')
 
 
 # ------------------------------------------------------------------------------------------------- VIPs
 
 
-def _vips(vips: Sequence[VipLine], colours: Mapping[str, int]) -> str:
-    shown = vips[:MAX_ROWS]
+def _vips(overview: Overview, colours: Mapping[str, int]) -> str:
+    vips, shown = overview.vips, overview.vips[:MAX_ROWS]
     count = f"the first {MAX_ROWS} of {len(vips)}" if len(vips) > MAX_ROWS else f"{len(vips)}"
+    arrivals = {(move.service, move.node): move for move in reversed(overview.moves) if not move.second}
+    show = partial(_vip_table, colours=colours, arrivals=arrivals)
     if len(vips) <= MAX_UNGROUPED_VIPS:
-        return section("VIPs", count, _vip_table("Virtual addresses and their owners", shown, colours))
-    groups: dict[tuple[str, str], list[VipLine]] = {}
-    for vip in shown:
-        groups.setdefault((vip.shown_health, vip.pool), []).append(vip)
-    parts = []
-    for health, pool in sorted(groups, key=lambda group: (groups[group][0].health == "ok", group)):
-        members = groups[health, pool]
+        return section("VIPs", count, show("Virtual addresses and their owners", shown))
+    # A row stays in its group whatever its health, so that it can be watched during a failover.
+    faulty = [vip for vip in vips if vip.cause and vip.health != "unknown"][:MAX_ROWS]
+    parts = [f"<div>{show('Addresses with a fault', faulty) if faulty else ''}</div>"]
+    for pool in sorted({vip.pool for vip in shown}):
+        members = [vip for vip in shown if vip.pool == pool]
         where = f"pool {pool}" if pool else "no pool"
-        summary = f"{state_badge(health)} <b>{len(members)}</b> of {escape_html(where)}"
-        summary += f" <small>{escape_html(members[0].address)} – {escape_html(members[-1].address)}</small>"
-        body = _vip_table(f"Addresses of {where} with the health {health}", members, colours)
-        parts.append(collapsible(f"vips-{health}-{pool}", summary, body))
+        healths = sorted(Counter(vip.shown_health for vip in members).items())
+        summary = " ".join((escape_html(where), *(f"{state_badge(word)} <b>{n}</b>" for word, n in healths)))
+        parts.append(collapsible(f"vips-{pool}", summary, show(f"Addresses of {where}", members)))
     return section("VIPs", count, "".join(parts))
 
 
-def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]) -> str:
+def _vip_table(
+    caption: str,
+    vips: Iterable[VipLine],
+    colours: Mapping[str, int],
+    arrivals: Mapping[tuple[str, str], Move],
+) -> str:
     rows = []
     for vip in vips:
         note = f" <small>{escape_html(vip.note)}</small>" if vip.note else ""
         bgp = f" <small>from {escape_html(', '.join(vip.bgp_nodes))}</small>" if vip.bgp_nodes else ""
         # The tooltip explains the health.  For a healthy VIP with only BGP, it has the evidence instead.
         meaning = vip.seen if vip.is_bgp_only and vip.health == "ok" else HEALTH_IN_WORDS[vip.shown_health]
+        arrival = arrivals.get((vip.services[0], vip.owner)) if vip.services else None
         rows.append(
             (
                 f"<code>{escape_html(vip.address)}</code>",
                 f"{state_badge(vip.shown_health, meaning)}{note}",
-                f"{coloured_node(vip.owner, colours)}{_reason(vip)}{_shares(vip)}",
+                f"{coloured_node(vip.owner, colours)}{_reason(vip, arrival)}{_shares(vip)}",
                 escape_html(", ".join(vip.services)),
                 f"{escape_html(', '.join(vip.protocols) or '–')}{bgp}",
                 escape_html(vip.pool or "–"),
@@ -213,9 +216,12 @@ def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]
     return table(caption, heads, rows, "No Service has an address yet.", "vips")
 
 
-def _reason(vip: VipLine) -> str:
-    text = escape_html(describe_owner(vip.reason, vip.reason_until))
-    return f' <small class="parts">{text}</small>' if vip.reason else ""
+def _reason(vip: VipLine, arrival: Move | None) -> str:
+    """Return why the owner has the VIP.  That it has simply stayed there is not worth a line."""
+    text = describe_owner(vip.reason, vip.reason_until)
+    if vip.reason in ("", Reason.PLACED, Reason.STAYS):
+        text = f"moved here: {arrival.why}" if arrival and arrival.before and arrival.why else ""
+    return f' <small class="parts">{escape_html(text)}</small>' if text else ""
 
 
 def _shares(vip: VipLine) -> str:
@@ -252,7 +258,7 @@ def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | Non
     # `away`: only the kernel replies, not the speaker.  `asked` is the number of other speakers that have
     # responded, and `reachable_for` the number of those that reach this node by gossip.
     state = "away" if line.away else line.state
-    if not state and line.speaker and line.asked:  # gossip forgets a dead member after some minutes
+    if not state and line.speaker and (line.asked or not line.responding):  # gossip forgets the dead
         state = "unreachable"
     return (
         f"{coloured_node(line.name, colours)}{note}",
@@ -305,7 +311,7 @@ def _moves(overview: Overview, colours: Mapping[str, int]) -> str:
             coloured_node(move.node, colours),
             escape_html(move.why or move.protocol),
         )
-        for move in overview.moves[:MAX_SHOWN_MOVES]
+        for move in overview.moves
     ]
     heads = ("When (UTC)", "Service", "From", "To", "Why")
     newest = table("Moves, the newest first", heads, rows[:_OPEN_MOVES], "", "moves")
@@ -330,14 +336,15 @@ _FRAME: Final = """<!doctype html>
 <header id="head"><h1>Crier</h1><span class="tag {tone}" role="status">{verdict}</span>{summary}</header>
 <main>
 <div id="notice">{notice}</div>
-<div id="problems">{problems}</div>
-<p id="find"><input id="filter" type="search" aria-label="Filter the VIPs and moves" \
+<p id="find"><input id="filter" type="search" aria-label="Filter the page" \
 placeholder="Find an address, Service, node or pool" autocomplete="off" spellcheck="false"></p>
 <p id="no-match" class="none" role="status" hidden>No VIP on this page matches the search.</p>
+<div id="problems">{problems}</div>
 <div id="vips">{vips}</div>
 <div id="rest">{rest}</div>
 </main>
-<footer><p>Crier {version}. Read-only. As JSON: <a href="page.json">page.json</a>.</p></footer>
+<footer><p>Crier {version}. Read-only; <code>crier doctor</code> runs more checks. \
+As JSON: <a href="page.json">page.json</a>.</p></footer>
 <script>{js}</script>
 </body>
 </html>

@@ -1,17 +1,19 @@
 // The server draws the page; this fetches it anew, and says so whenever the page is out of date.
 "use strict";
-// In milliseconds. A silent server is reported PERIOD + PATIENCE after its last response, and asked again after TIMEOUT.
+// In milliseconds. A server that is silent for PATIENCE is reported and asked again; the request goes on until TIMEOUT.
 const PERIOD = 3000, PATIENCE = 6000, TIMEOUT = 30000;
 const PARTS = ["head", "notice", "problems", "vips", "rest"];
 const part = (id, page = document) => page.getElementById(id), filter = part("filter");
+const ROWS = ":is(.vips, .moves) tbody tr, :is(.problems, .timeline) > li";
+let timer, requests = 0;
 
-// Hides the VIPs and moves that lack a word of the search field.
+// Hides the rows that lack a word of the search field.
 function applyFilter(page) {
   const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
-  const hasMatch = (element) => element.querySelector(":is(.vips, .moves) tbody tr:not([hidden])") !== null;
-  for (const row of page.querySelectorAll(":is(.vips, .moves) tbody tr"))
+  const hasMatch = (element) => element.querySelector(`:is(${ROWS}):not([hidden])`) !== null;
+  for (const row of page.querySelectorAll(ROWS))
     row.hidden = !words.every((word) => row.textContent.toLowerCase().includes(word));
-  for (const group of page.querySelectorAll("details:has(.vips, .moves)")) {
+  for (const group of page.querySelectorAll("details:has(.vips, .moves, .timeline)")) {
     group.hidden = !hasMatch(group);
     if (words.length) group.open = true;
   }
@@ -49,24 +51,27 @@ function markOutOfDate(reason) {
 }
 
 async function refresh() {
-  const watchdog = setTimeout(markOutOfDate, PATIENCE, "The controller is slow to answer.");
+  const number = ++requests;
+  timer = setTimeout(() => (markOutOfDate("The controller is slow to answer."), refresh()), PATIENCE);
   try {
     const response = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT) });
     const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
     if (part("head", fresh)) show(fresh);
     else markOutOfDate(`The controller answers with the status ${response.status}.`);
   } catch {
+    if (number < requests) return;
     markOutOfDate("The controller does not answer.");
   }
-  clearTimeout(watchdog);
-  setTimeout(refresh, PERIOD);
+  clearTimeout(timer);
+  timer = setTimeout(refresh, PERIOD);
 }
 
 // Without HTTPS or localhost, a page may not write to the clipboard. The selection then serves Ctrl-C.
-function copyCommand({ target }) {
+async function copyCommand({ target }) {
   if (!target.matches("button.copy")) return;
   getSelection().selectAllChildren(target.previousElementSibling);
-  navigator.clipboard?.writeText(target.previousElementSibling.textContent);
+  await navigator.clipboard?.writeText(target.previousElementSibling.textContent);
+  target.textContent = navigator.clipboard ? "Copied" : "Selected"; // until the next refresh
 }
 
 filter.addEventListener("input", () => applyFilter(document));

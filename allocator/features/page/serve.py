@@ -12,12 +12,14 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from types import MappingProxyType
 from typing import Final, TypeVar
 
 import msgspec
 import trio
 
 from allocator.features.page import html
+from allocator.features.page.timeline import HOUR
 from crier.diagnosis.message import to_json_type
 from crier.diagnosis.overview import Overview, overview
 from crier.inspect.cluster import ClusterState, Speaker
@@ -61,10 +63,20 @@ class StatusPage:
     """Handles requests for `/` and `/page.json`, and caches the responses."""
 
     def __init__(
-        self, api: Api, namespace: str, version: str, services: Callable[[], Mapping[str, Service]] = dict
+        self,
+        api: Api,
+        namespace: str,
+        version: str,
+        services: Callable[[], Mapping[str, Service]] = dict,
+        started: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
-        """`services` returns the leader's Services.  A standby has none, and reads them from the API."""
-        self._services = services
+        """`services` returns the leader's Services.  A standby has none, and reads them from the API.
+
+        `started`: when this controller started, by the name of its pod.  The pod's status shows that later.
+        """
+        self._services, self._started = services, started
+        self._seen_at: list[str] = []
+        """The last times at which the page has seen a speaker announce a VIP."""
         self._api = api
         self._namespace = namespace
         self._version = version
@@ -141,7 +153,12 @@ class StatusPage:
                 cpu_time = time.process_time()
                 cluster = await self._read_cluster()
                 await self._count_connections(cluster)
-                self._overview, self._responses = await _in_thread(partial(overview, cluster)), {}
+                self._overview, self._responses = (
+                    await _in_thread(partial(overview, cluster, self._seen_at)),
+                    {},
+                )
+                if any(vip.answering for vip in self._overview.vips):
+                    self._seen_at = [*self._seen_at[-round(HOUR / MAX_AGE) :], self._overview.at]
                 nodes = self._overview.nodes
                 self._dead_nodes = {each.name for each in nodes if each.asked and not each.reachable_for}
                 pause = (time.process_time() - cpu_time) / MAX_CPU_SHARE
@@ -183,10 +200,21 @@ class StatusPage:
 
     async def _read_cluster(self) -> ClusterState:
         reader = ClusterReader(self._api, self._namespace, self._pods)
-        if not (services := dict(self._services())):
-            return await reader.read(OPTIONS)
-        cluster = await reader.read(replace(OPTIONS, kinds=OPTIONS.kinds - {"services"}))
-        return cluster.with_services(services)
+        if services := dict(self._services()):
+            cluster = await reader.read(replace(OPTIONS, kinds=OPTIONS.kinds - {"services"}))
+            cluster = cluster.with_services(
+                dict(self._services()) or services
+            )  # as new as the speakers' reports
+        else:
+            cluster = await reader.read(OPTIONS)
+        controllers = (
+            replace(
+                each,
+                pod=replace(each.pod, changed=max(each.pod.changed, self._started.get(each.pod.name, ""))),
+            )
+            for each in cluster.controllers
+        )
+        return replace(cluster, controllers=tuple(controllers))
 
 
 async def _in_thread(work: Callable[[], T]) -> T:

@@ -1,7 +1,7 @@
-"""Draws the status page's timeline as SVG: which node announced each Service in the last hour.
+"""Draws the status page's timeline: which node announced each Service in the last hour.
 
-Each Service gets a row of bars, one for each node that announced it, and a gap for each outage.  The moves
-and outages in the `Overview` come from the speakers' Kubernetes Events, and from the Services' histories.
+Each Service gets a row of bars, one for each node that announced it, and a gap for each outage and each
+time without knowledge.  The `Overview` has these from the speakers' Events, and from the Services' histories.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from itertools import islice
 from typing import Final
 
 from allocator.features.page.elements import collapsible
@@ -20,42 +19,17 @@ from crier.ops.text import escape_html
 HOUR: Final = 3600.0
 MIN_SPAN: Final = 60.0
 """Shortest time in seconds that the drawing shows."""
-MAX_SERVICES: Final = 40
-BAR: Final = 20
-"""Height of a Service's bar in pixels."""
-AXIS: Final = 22
-"""Height of the time axis in pixels."""
-LETTER_WIDTH: Final = 6.6
-"""Approximate width of a letter in pixels."""
+MAX_OPEN: Final = 20
+"""Number of Services whose rows are not folded."""
+MAX_LABELS: Final = 4
 STEPS: Final = (10, 30, 60, 120, 300, 600, 900, 1200)
 """The possible intervals between two marks on the time axis, in seconds."""
 NO_NODE: Final = ""
 """The node's name in an outage, when no node has announced the Service."""
-
-
-@dataclass(frozen=True, slots=True)
-class Size:
-    """The measures of a drawing in pixels."""
-
-    name: str
-    """The class for the style, which shows one drawing on a wide screen and the other one on a phone."""
-    width: int
-    left: int
-    """Where the bars begin."""
-    above: int
-    """Height of the Service's name above its bar; 0 if it is on the left of it."""
-    letters: int
-    """Largest number of letters of a Service's name."""
-    labels: int
-    """Largest number of times on the axis."""
-
-    @property
-    def row(self) -> int:
-        return self.above + BAR + 10
-
-
-WIDE: Final = Size("wide", 1100, 190, 0, 27, 8)
-NARROW: Final = Size("narrow", 360, 0, 17, 44, 4)
+UNKNOWN: Final = "?"
+"""The node's name while nothing shows whether a node has announced the Service."""
+_GAPS: Final = {NO_NODE: ("no node", "nobody"), UNKNOWN: ("unknown", "gap")}
+"""The label and the CSS class of each."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,62 +43,44 @@ class Announcement:
 
 
 def draw(overview: Overview, colours: Mapping[str, int]) -> str:
-    """Return the SVGs, which can be folded.  `colours`: each node's number in the style sheet."""
+    """Return a row for each Service, the last change first.  `colours`: the nodes' numbers in the style."""
     now = _parse(overview.at)
-    rows = find_announcements(overview, now)
-    if not rows:
+    found = list(find_announcements(overview, now).items())
+    found.sort(key=lambda each: (len(each[1]) == 1, -each[1][-1].begin))  # new Services come last
+    if not found:
         return '<p class="none">There was no move and no outage.</p>'
-    shown = dict(islice(rows.items(), MAX_SERVICES))
-    drawings = "".join(_draw(shown, now, colours, size) for size in (WIDE, NARROW))
-    summary = f"{len(shown)} of {len(rows)} Services that got a node or had an outage"
-    return collapsible("timeline", summary, drawings, is_open=True)
+    span = min(HOUR, max(MIN_SPAN, now - min(row[0].begin for _, row in found)))
 
+    def place(at: float) -> float:  # in percent of the width
+        return round(100 * max(0.0, 1 - (now - at) / span), 2)
 
-def _draw(rows: Mapping[str, list[Announcement]], now: float, colours: Mapping[str, int], size: Size) -> str:
-    span = min(HOUR, max(MIN_SPAN, now - min(row[0].begin for row in rows.values())))
-    begin = now - span
-    height = 6 + size.row * len(rows) + AXIS
-    scale = (size.width - size.left - 8) / span
-
-    # Converts a time to the horizontal position in pixels.
-    def x(at: float) -> float:
-        return round(size.left + (max(at, begin) - begin) * scale, 1)
-
-    parts = [_grid(begin, now, height, scale, size)]
-    for index, (service, announcements) in enumerate(rows.items()):
-        top = 6 + size.row * index
-        name = service if len(service) <= size.letters else service[: size.letters - 1] + "…"
-        baseline = top + (12 if size.above else 15)
-        parts.append(
-            f'<text x="0" y="{baseline}"><title>{escape_html(service)}</title>{escape_html(name)}</text>'
-        )
-        shown = (each for each in announcements if each.end > begin)
-        parts += [_bar(each, begin, top + size.above, x, colours) for each in shown]
-    summary = f"{len(rows)} Services and the nodes that served them from {clock(begin)} to {clock(now)} UTC"
-    head = f'<svg class="{size.name}" viewBox="0 0 {size.width} {height}" role="img" aria-label="{summary}">'
-    return f"{head}{''.join(parts)}</svg>"
-
-
-def _bar(
-    announcement: Announcement,
-    begin: float,
-    top: int,
-    x: Callable[[float], float],
-    colours: Mapping[str, int],
-) -> str:
-    left, right = x(announcement.begin), x(announcement.end)
-    width = max(2.0, round(right - left - 1, 1))
-    name = announcement.node or "no node"
-    # CSS classes: the node's own colour, `never` for a node that has none, and `nobody` for an outage.
-    colour = f"n{colours[name]}" if name in colours else "never" if announcement.node else "nobody"
-    title = f"{name} from {clock(max(begin, announcement.begin))} to {clock(announcement.end)} UTC"
-    bar = (
-        f'<g><title>{escape_html(title)}</title><rect class="{colour}" x="{left}" y="{top}" width="{width}" '
-        f'height="{BAR}" rx="4"/>'
+    step = next((step for step in STEPS if span / step <= MAX_LABELS), STEPS[-1])
+    axis = "".join(
+        f'<text x="{place(at)}%" y="14">{clock(at)[: 8 if step < 60 else 5]}</text>'
+        for at in range(int(now - now % step), int(now - span), -step)
+        if 10 < place(at) < 90
     )
-    if width > len(name) * LETTER_WIDTH + 10:
-        bar += f'<text class="on" x="{left + 7}" y="{top + 14}">{escape_html(name)}</text>'
-    return f"{bar}</g>"
+    bars = ((escape_html(key), "".join(_bar(each, place, colours) for each in row)) for key, row in found)
+    rows = [f"<li><span>{name}</span><svg>{svg}</svg></li>" for name, svg in bars]
+
+    def show(part: Iterable[str]) -> str:
+        return f'<ul class="timeline">{"".join(part)}</ul><svg class="axis" aria-hidden="true">{axis}</svg>'
+
+    more = rows[MAX_OPEN:]
+    return show(rows[:MAX_OPEN]) + (collapsible("timeline", f"{len(more)} more", show(more)) if more else "")
+
+
+def _bar(announcement: Announcement, place: Callable[[float], float], colours: Mapping[str, int]) -> str:
+    """Return an inner SVG, which cuts off a name that is longer than its bar."""
+    node, left = announcement.node, place(announcement.begin)
+    name, colour = _GAPS.get(node) or (node, f"n{colours[node]}" if node in colours else "never")
+    width = max(0.3, place(announcement.end) - left)
+    title = f"{name} from {clock(announcement.begin)} to {clock(announcement.end)} UTC"
+    return (
+        f'<svg role="img" class="{colour}" x="{min(left, 99.7)}%" width="{width:.2f}%">'
+        f'<title>{escape_html(title)}</title><rect width="100%" height="20" rx="4"/>'
+        f'<text x="7" y="14">{escape_html(name)}</text></svg>'
+    )
 
 
 def find_announcements(overview: Overview, now: float) -> dict[str, list[Announcement]]:
@@ -138,12 +94,13 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
         begin, end = _parse(outage.begin), _parse(outage.end) if outage.end else now
         if end >= now - HOUR and begin <= now:
             # A Service that has not moved is drawn on its present node for the whole hour.
-            whole_hour = Announcement(owners.get(outage.service) or "?", now - HOUR, now)
+            whole_hour = Announcement(owners.get(outage.service) or UNKNOWN, now - HOUR, now)
             before = rows.get(outage.service) or [whole_hour]
-            rows[outage.service] = list(_cut(before, Announcement(NO_NODE, begin, min(end, now))))
+            gap = Announcement(NO_NODE if outage.is_certain else UNKNOWN, begin, min(end, now))
+            rows[outage.service] = list(_cut(before, gap))
     for service, row in rows.items():
-        # If all speakers die, none writes an Event about it.  So the last bar may have ended at any time.
-        if service not in owners and row[-1].node not in (NO_NODE, "?"):
+        # No speaker confirms the last bar, so it may have ended at any time.
+        if service not in owners and row[-1].node not in _GAPS:
             row[-1] = replace(row[-1], node=f"{row[-1].node}?")
     # Events outlive a deleted Service.
     existing = {service for vip in overview.vips for service in vip.services}
@@ -179,22 +136,6 @@ def _cut(row: Iterable[Announcement], outage: Announcement) -> Iterable[Announce
             yield announcement
         elif announcement.end > outage.end:
             yield replace(announcement, begin=max(announcement.begin, outage.end))
-
-
-def _grid(begin: float, now: float, height: int, scale: float, size: Size) -> str:
-    """Return the vertical lines and the labels of the time axis."""
-    span, right = now - begin, size.width - 8
-    step = next((step for step in STEPS if span / step <= size.labels), STEPS[-1])
-    parts = []
-    at = begin - begin % step + step
-    while at <= now:
-        x = round(size.left + (at - begin) * scale, 1)
-        parts.append(f'<line class="grid" x1="{x}" y1="0" x2="{x}" y2="{height - AXIS + 2}"/>')
-        if size.left + 20 < x < right - 20:
-            text = clock(at) if step < 60 else clock(at)[:5]
-            parts.append(f'<text class="axis" x="{x}" y="{height - 5}" text-anchor="middle">{text}</text>')
-        at += step
-    return "".join(parts)
 
 
 def _parse(at: str) -> float:

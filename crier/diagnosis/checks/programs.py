@@ -30,6 +30,7 @@ from crier.diagnosis.silent_pods import (
     lacks_route_to_api,
     list_causes,
 )
+from crier.diagnosis.transitions import is_recent
 from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
 from crier.inspect.speaker_documents import PortCheck
@@ -98,10 +99,13 @@ def _explain_no_leader(survey: Survey) -> Finding:
     next_step = survey.advise_reading_log(first.pod.name)
     nodes = make_subjects("Node", *(each.pod.node for each in controllers))
     causes: tuple[str, ...]
-    if first.document:
+    is_new = any(
+        is_recent(each.pod.changed, survey.cluster.read_at) and each.pod.ready for each in controllers
+    )
+    if first.document and not is_new:
         causes = "another one has just ended", API_BLOCKED, "it may not write its Lease", SLOW_WEBHOOK
         return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
-    if _is_starting(survey, first.pod):
+    if is_new or _is_starting(survey, first.pod):
         return Finding(
             "warning",
             "the controller is starting",
@@ -110,7 +114,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
             symptom=Symptom.NODE_SILENT,
             suspects=nodes,
         )
-    causes = list_causes(first.pod, first.error)
+    causes = list_causes(first.pod, first.error, is_direct=survey.cluster.is_read_directly)
     if (speaker := survey.cluster.speaker_reports.get(first.pod.node)) and speaker.may_not_forward:
         causes = (f"its node {first.pod.node} forwards nothing, since clients fail there, too", *causes)
     # If no speaker responds either, the controller may work, and the API server just cannot reach the pods.
@@ -138,6 +142,20 @@ def speakers(survey: Survey) -> Iterator[Finding]:
         dead = {*fault.subject_names("Node")} - away if fault.symptom & Symptom.NODE_DOWN else ()
         services = _find_affected_services(survey, dead) if dead else ()
         yield replace(fault, subjects=(*fault.subjects, *make_subjects("Service", *services)))
+
+
+def explain_total_silence(survey: Survey) -> Iterator[Finding]:
+    """Yield an error if there are speakers, and none responds.  A user's missing permission is none."""
+    cluster = survey.cluster
+    if cluster.speakers and not cluster.speaker_reports:
+        pod, error = cluster.speakers[0].pod, cluster.speakers[0].error
+        if list_causes(pod, error, is_direct=cluster.is_read_directly):
+            text = "no speaker answers, so all addresses may be down"
+            remedy = Remedy(
+                "see whether the nodes and the speakers run",
+                kubectl(cluster.namespace, "get", "nodes,pods", "-o", "wide"),
+            )
+            yield Finding("error", text, remedy, grade="possible", check="speakers")
 
 
 def _explain_no_speakers(survey: Survey) -> Finding:
@@ -293,7 +311,10 @@ def _explain_silent_speaker(survey: Survey, node: NodeLine, pod: ProgramPod) -> 
             "look for its default route", node.name, "ip", family, "route", "show", "default"
         )
         finding = replace(finding, remedy=remedy, explains=Symptom.CLIENTS_FAIL)
-    return replace(finding, causes=list_causes(pod, node.error, may_be_down=not node.asked))
+    causes = list_causes(
+        pod, node.error, is_direct=survey.cluster.is_read_directly, may_be_down=not node.asked
+    )
+    return replace(finding, causes=causes)
 
 
 @check("versions")

@@ -30,8 +30,9 @@ _FAILURES = Failures()
 class Survey:
     """The state of a cluster, and what several checks derive from it, computed once."""
 
-    def __init__(self, cluster: ClusterState) -> None:
-        self.cluster = cluster
+    def __init__(self, cluster: ClusterState, changing: AbstractSet[str] = frozenset()) -> None:
+        """`changing`: the Services that get time to start or move (`transitions.py`)."""
+        self.cluster, self.changing = cluster, changing
         self.existing_nodes = {*cluster.read_part.nodes, *(speaker.node for speaker in cluster.speakers)}
         """Gossip also remembers deleted nodes, whose addresses may be in use again."""
         self.gossip_tests = {
@@ -41,7 +42,7 @@ class Survey:
             if port.name in self.existing_nodes
         }
         """Each speaker's test of another speaker's gossip port, by the testing node and the tested node."""
-        self.vips_with_health = tuple(judge_vips(cluster))
+        self.vips_with_health = tuple(judge_vips(cluster, changing))
         """For each VIP, its row in `crier status`, and its health: whether clients reach it, or why not."""
         self.vips = tuple(line for line, _ in self.vips_with_health)
         self.nodes = node_lines(cluster.read_part, self.vips)

@@ -10,10 +10,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.diagnosis.history import Move, Outage, list_moves, reconstruct_moves, reconstruct_outages
+from crier.diagnosis.history import (
+    NO_RECORD,
+    Move,
+    Outage,
+    list_moves,
+    reconstruct_moves,
+    reconstruct_outages,
+)
 from crier.kube.model.move_history import PastMove, format_history
 from crier.kube.model.timestamps import parse_time
 from speaker.controlplane.status.events import assigned, not_announced
@@ -119,3 +127,41 @@ def test_a_remembered_move_replaces_its_event_and_outlives_it() -> None:
         (FIRST, "b", "cordon"),
         (long_ago, "c", "power"),
     ]
+
+
+def started(node: str, at: str, why: str, cause: str = ""):
+    announcement = assigned(service("web"), node, why=why, cause=cause)
+    return event("default/web", "nodeAssigned", announcement.message, at, facts=announcement.facts)
+
+
+@pytest.mark.parametrize(
+    ("why", "cause", "is_gap"),
+    [
+        (NO_RECORD, "", True),
+        ("a: its speaker is not reachable", "no_speaker", True),
+        (NO_RECORD, "owner_failed", False),
+        ("b hands it over", "", False),
+    ],
+)
+def test_a_start_that_no_speaker_has_expected_ends_a_time_without_knowledge(why, cause, is_gap) -> None:
+    seen, starting, back = "2026-01-01T00:05:00Z", "2026-01-01T00:08:58Z", "2026-01-01T00:09:00Z"
+    events = [started("a", FIRST, NO_RECORD), started("a", back, why, cause)]
+    for seen_at, begin in (((), FIRST), ((THEN, seen, starting), seen)):
+        found = [(each.begin, each.end, each.is_certain) for each in reconstruct_outages(events, seen_at)]
+        assert found == [(begin, back, False)] * is_gap
+
+
+def test_while_no_speaker_answers_nothing_is_known_since_the_last_sign() -> None:
+    (gap,) = reconstruct_outages([started("a", FIRST, NO_RECORD)], [THEN], ["default/web"])
+    assert (gap.begin, gap.end, gap.is_certain) == (THEN, "", False)
+
+
+def test_two_quick_failures_are_not_shown_as_one() -> None:
+    web = service("web")
+    stored = PastMove(THEN, "c", "a", "no answer from b", "owner_failed")
+    web = replace(web, history=format_history([stored], web.uid))
+    events = [started("b", FIRST, "no answer from c"), started("a", THEN, "no answer from b")]
+    newest, _ = list_moves([web], events, {}, parse_time(LAST))
+    assert (newest.before, newest.why) == ("b", "no answer from b")
+    (only,) = list_moves([web], [], {}, parse_time(LAST))
+    assert (only.before, only.why) == ("c", "it left c; then no answer from b")

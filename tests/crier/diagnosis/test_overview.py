@@ -138,7 +138,14 @@ def test_a_dead_node_is_the_only_problem_after_a_take_over() -> None:
 def test_health_is_unknown_if_no_speaker_answers() -> None:
     summary = overview(cluster(silent=NODES))
     assert only_vip(summary).health == "unknown"
-    assert {problem.severity for problem in summary.problems} == {"warning"}
+    assert [problem.severity for problem in summary.problems] == ["error", "warning"]
+    assert "no speaker answers" in summary.problems[0].text
+
+
+def test_a_user_who_may_not_ask_the_speakers_sees_no_error() -> None:
+    state = cluster(silent=NODES)
+    speakers = tuple(replace(each, error='pods "speaker" is forbidden') for each in state.speakers)
+    assert overview(replace(state, speakers=speakers)).healthy
 
 
 def test_a_service_without_an_address_has_the_controllers_reason() -> None:

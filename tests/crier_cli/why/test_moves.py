@@ -82,11 +82,11 @@ def test_the_short_form_names_the_sessions_for_which_a_vip_stays(fields, text) -
 def test_why_and_status_know_last_nights_move_without_events() -> None:
     web, move = (
         SPREAD.services["default/web"],
-        PastMove.of(SPREAD.read_at - 30_000, "gone", "iris1", "no answer", "owner_failed"),
+        PastMove.of(SPREAD.read_at - 30_000, "gone", "iris1", "no answer from gone", "owner_failed"),
     )
     web = replace(web, history=web.format_history_with(move))
     state = replace(SPREAD, services={web.key: web}, events=())
     explanation = explain(state, web)
-    assert any(f"from gone at {move.at} (no answer)" in step.text for step in explanation.steps)
+    assert any(f"from gone at {move.at} (no answer from gone)" in step.text for step in explanation.steps)
     moves = *explanation.moves, *overview(state).moves
-    assert [(each.why, each.cause) for each in moves] == [("no answer", "owner_failed")] * 2
+    assert [(each.why, each.cause) for each in moves] == [("no answer from gone", "owner_failed")] * 2

@@ -8,6 +8,7 @@ with its cause, and its row in the table of VIPs.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import replace
 
 from crier.diagnosis.checks.vip.endpoints import explain_no_ready_pod
@@ -20,6 +21,7 @@ from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.observer import observe_vips
 from crier.diagnosis.obstacles import Fix, read_fix
+from crier.diagnosis.transitions import IN_TRANSITION, may_be_transition
 from crier.diagnosis.vip_health import VipHealth, unhealthy
 from crier.diagnosis.vips import OTHER_PROTOCOL, VipLine, make_vip_line
 from crier.election.cluster_state import group_by_service
@@ -35,8 +37,10 @@ def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
     return tuple(line for line, _ in judge_vips(cluster))
 
 
-def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
-    """Yield the table row and the health of each VIP, sorted by address."""
+def judge_vips(
+    cluster: ClusterState, changing: AbstractSet[str] = frozenset()
+) -> Iterator[tuple[VipLine, VipHealth]]:
+    """Yield the row and the health of each VIP, by address.  `changing`: the Services that start or move."""
     cluster = cluster.read_part
     announcing, slices = _announcing_nodes(cluster.l2_statuses), group_by_service(cluster.slices)
     has_slices = bool(cluster.slices)
@@ -59,7 +63,12 @@ def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
         if entry := observed.node_entry:  # the VIP is a node's own address, which no speaker announces
             observed = replace(observed, node_entry_health=judge_node_entry(cluster, entry, services, slices))
         vip_health = judge_health(observed)
-        if vip_health.cause and cluster.failed_kinds and not observed.reports:
+        lacks_pods = key is not None and read_fix(obstacles[key]) is Fix.START_PODS
+        if not changing.isdisjoint(services) and may_be_transition(
+            observed, vip_health, lacks_pods=lacks_pods
+        ):
+            vip_health = IN_TRANSITION
+        elif vip_health.cause and cluster.failed_kinds and not observed.reports:
             # No speaker has the VIP in layer 2, which one of the unknown objects may explain.
             text = f"{short_list(cluster.failed_kinds)} could not be read"
             vip_health = unhealthy("unknown", Finding("skipped", text))

@@ -1,11 +1,13 @@
-"""Runs a script on a page in a real browser, which has no window and a virtual clock."""
+"""Runs a script on a page in a real browser, which has no window and usually a virtual clock."""
 
 from __future__ import annotations
 
 import html
+import itertools
 import json
 import os
 import re
+import select
 import subprocess
 from typing import Final
 
@@ -42,3 +44,44 @@ def run_in_browser(page, script, directory, width=1280, **given):
     command = [*BROWSER, *flags, f"file://{directory}/frame.html"]
     dump = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=True).stdout
     return json.loads(html.unescape(re.findall("<body>(.*)</body>", dump)[0]))
+
+
+class LiveTab:
+    """Shows a URL on the real clock, and runs scripts in it by the DevTools protocol."""
+
+    def __init__(self, processes, namespace, url, directory):
+        flags = f"--user-data-dir={directory}/browser", "--remote-debugging-pipe"
+        command = ["sh", "-c", 'exec "$@" 3<&0 4>&1 >&2', "sh", *BROWSER, *flags]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self._process = processes.start("browser", command, namespace=namespace, **pipes)
+        self._session, self._numbers, self._unread = {}, itertools.count(1), b""
+        target = self.call("Target.createTarget", url=url)
+        self._session = self.call("Target.attachToTarget", flatten=True, **target)
+
+    def call(self, method, **params):
+        popen, number = self._process.popen, next(self._numbers)
+        request = {"id": number, "method": method, "params": params, **self._session}
+        os.write(popen.stdin.fileno(), json.dumps(request).encode() + b"\0")
+        while True:
+            while b"\0" not in self._unread:
+                assert select.select([popen.stdout], [], [], PATIENCE)[0], self._process.tail()
+                self._unread += (piece := os.read(popen.stdout.fileno(), 1 << 20))
+                assert piece, self._process.tail()
+            text, _, self._unread = self._unread.partition(b"\0")
+            if (message := json.loads(text)).get("id") == number:
+                assert "result" in message, message
+                return message["result"]
+
+    def run(self, expression):
+        return self.call("Runtime.evaluate", expression=expression, returnByValue=True)["result"].get("value")
+
+    def read(self, css):
+        """Return the text of each element that matches."""
+        return self.run(f"[...document.querySelectorAll({json.dumps(css)})].map((x) => x.textContent)") or []
+
+    def close(self):
+        self._process.expected = True
+        self._process.kill_tree()
+        self._process.popen.wait(PATIENCE)
+        self._process.popen.stdin.close()
+        self._process.popen.stdout.close()

@@ -13,12 +13,13 @@ from typing import Final
 import pytest
 
 from allocator.features.page import html
+from crier.diagnosis.history import Move
 from crier.diagnosis.lines import FamilyLine
 from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem, overview
 from tests.allocator.features.page.browser import run_in_browser
 from tests.allocator.features.page.builders import overview_with_a_move
-from tests.crier_cli.builders import cluster
+from tests.crier_cli.builders import NODES, cluster
 
 pytestmark = pytest.mark.system
 LONG: Final = "worker-large-0123456789abcdef.rack-17.frankfurt.example.internal"
@@ -29,6 +30,7 @@ const texts = page.createTreeWalker(page.body, NodeFilter.SHOW_TEXT), range = pa
 let shown = 0;
 for (let text; (text = texts.nextNode()); ) {
   if (text.parentElement.closest("caption")) continue;  // only for screen readers
+  if (text.parentElement.closest("svg svg")) continue;  // a bar cuts its label off on purpose
   const frame = text.parentElement.closest("svg, section, body").getBoundingClientRect();
   range.selectNode(text);
   const boxes = [...range.getClientRects()];
@@ -169,8 +171,54 @@ def test_a_button_copies_the_command_and_keeps_the_focus(tmp_path):
     serve(given.later);
     await sleep(4);
     page.activeElement.click();
-    return copied;
+    await sleep(0.1);
+    return [copied, page.activeElement.textContent];
     """
     later = html.page(replace(state, problems=(*state.problems, Problem("error", "x", Message("y")))), "1")
     assert state.problems[0].command
-    assert run_in_browser(html.page(state, "1"), script, tmp_path, later=later) == state.problems[0].command
+    assert run_in_browser(html.page(state, "1"), script, tmp_path, later=later) == [
+        state.problems[0].command,
+        "Copied",
+    ]
+
+
+def test_the_search_finds_each_service_in_the_timeline_the_moves_and_the_problems(tmp_path):
+    state = overview(cluster({f"s{number}": (f"10.20.30.{number}",) for number in range(10, 70)}))
+    moves = tuple(Move(state.at, vip.services[0], vip.owner, "layer2", "") for vip in state.vips)
+    problems = tuple(Problem("error", name, Message("fails")) for name in ("default/s10", "default/s69"))
+    script = """
+    const field = Object.assign(page.getElementById("filter"), { value: "s69" });
+    field.dispatchEvent(new Event("input"));
+    const count = (css) => [...page.querySelectorAll(css)].filter((x) => x.checkVisibility()).length;
+    return [".timeline li", ".moves tbody tr", ".problems li"].map(count);
+    """
+    page = html.page(replace(state, moves=moves, problems=problems), "1")
+    assert run_in_browser(page, script, tmp_path) == [1, 1, 1]
+
+
+def test_a_row_stays_in_view_when_its_health_changes(tmp_path):
+    services = {f"s{number}": (f"10.20.30.{number}",) for number in range(10, 40)}
+    before, after = cluster(services), cluster(services, silent=NODES)
+    script = """
+    page.querySelector("#vips details").open = true;
+    serve(given.after);
+    await sleep(4);
+    const shown = [...page.querySelectorAll(".vips .tag")].filter((x) => x.checkVisibility());
+    return shown.map((x) => x.textContent);
+    """
+    pages = [html.page(overview(each), "1") for each in (before, after)]
+    assert run_in_browser(pages[0], script, tmp_path, after=pages[1]) == ["unknown"] * 30
+
+
+def test_a_connection_that_hangs_does_not_hold_up_the_next_one(tmp_path):
+    page = html.page(overview(cluster()), "1")
+    script = f"""
+    {FAILURES["silent"]}
+    await sleep(4);
+    serve(given.same);
+    const titles = new Set();
+    await sleep(6);
+    for (let second = 0; second < 40; second++, await sleep(1)) titles.add(page.title);
+    return [...titles];
+    """
+    assert run_in_browser(page, script, tmp_path, same=page) == ["no problems found – Crier"]

@@ -104,6 +104,10 @@ def test_a_hint_is_not_a_problem() -> None:
     ]
     page = html.page(replace(overview_with_a_move(), problems=(warning, hint)), "1")
     assert re.findall(r"(Problems|Hints) <small>(\d)", page) == [("Problems", "1"), ("Hints", "1")]
+    page = html.page(
+        replace(overview_with_a_move(), problems=(replace(warning, severity="error"), warning)), "1"
+    )
+    assert "<title>2 problems" in page
 
 
 def test_the_page_shows_the_connections_of_each_node() -> None:
@@ -121,9 +125,8 @@ def test_the_page_is_accessible() -> None:
     assert sum(1 for _ in parsed_page.all("caption")) == tables
     assert all(cell.get("scope") == "col" for cell in parsed_page.all("th"))
     assert all(meter["aria-label"] for meter in parsed_page.all("meter"))
-    pictures = list(parsed_page.all("svg"))
-    assert pictures
-    assert all(item["role"] == "img" and item["aria-label"] for item in pictures)
+    bars = [item for item in parsed_page.all("svg") if item.get("role") == "img"]
+    assert len(bars) == len(list(parsed_page.all("title"))) - 1 == 2, "each bar has a name"
     assert sum(1 for _ in parsed_page.all("h1")) == 1
 
 
@@ -222,15 +225,17 @@ def test_the_timeline_shows_every_announcement() -> None:
     assert [item.end - item.begin for item in row] == [300.0, 300.0]  # from 07:50 and from 07:55
     assert row[-1].end == now
     drawn = draw(summary, {})  # {}: the nodes' colours
-    # There are two drawings, each with one bar (`rect`) for each announcement.
-    assert drawn.count("<rect") == 2 * drawn.count("<svg") == 4, "for a wide and for a narrow screen"
+    assert re.findall('x="([0-9.]+)%" width="([0-9.]+)%"', drawn) == [("0.0", "50.00"), ("50.0", "50.00")]
     assert "<svg" not in draw(replace(summary, moves=()), {})
 
 
-def test_the_timeline_says_how_many_services_it_leaves_out() -> None:
+def test_the_timeline_folds_the_services_that_changed_least_recently() -> None:
     summary = overview(cluster({f"s{number}": (f"10.20.30.{number}",) for number in range(1, 51)}))
     moves = tuple(Move(summary.at, vip.services[0], vip.owner, "layer2", "") for vip in summary.vips)
-    assert "<summary>40 of 50 Services" in draw(replace(summary, moves=moves), {})
+    old = replace(moves[0], at=format_time(cluster().read_at - 60))
+    shown, folded = draw(replace(summary, moves=(*moves[1:], old)), {}).split("<summary>30 more")
+    assert (shown.count("<li>"), folded.count("<li>")) == (20, 30)
+    assert f">{old.service}<" in folded
 
 
 def test_the_timeline_draws_no_owner_that_no_speaker_confirms() -> None:
@@ -265,8 +270,18 @@ def test_a_silent_controller_is_blamed_on_its_node_if_clients_fail_there() -> No
 @pytest.mark.parametrize(("silent", "is_first_cause"), [(NODES, True), (["iris2"], False)])
 def test_if_no_speaker_answers_the_nodes_may_be_down(silent: list[str], is_first_cause: bool) -> None:
     problems = overview(cluster(silent=silent)).problems
-    (problem,) = (each for each in problems if each.check == "speakers")
+    *_, problem = (each for each in problems if each.check == "speakers")
     assert (problem.text.causes[0] == "its node is down, or cut off") == is_first_cause
+
+
+def test_a_node_that_is_not_ready_is_an_error_although_its_pod_looks_as_if_it_started() -> None:
+    state = replace(cluster(dead=["iris2"]), nodes={}, unread={"nodes": "not needed"}).mark_unread()
+    speakers = (
+        replace(each, host=None, pod=replace(each.pod, changed=format_time(state.read_at)))
+        for each in state.speakers
+    )
+    problem, *_ = overview(replace(state, speakers=tuple(speakers))).problems
+    assert (problem.severity, problem.about) == ("error", "iris2")
 
 
 def test_a_node_that_gossip_has_forgotten_is_unreachable() -> None:
@@ -298,11 +313,12 @@ def test_the_timeline_shows_when_no_node_served() -> None:
 def test_many_vips_are_in_groups() -> None:
     services = {f"s{number:03}": (f"10.20.30.{number}",) for number in range(100)}
     # No node answers for three of the 100 VIPs.
-    summary = overview(cluster(services, answering={f"10.20.30.{number}": () for number in range(3)}))
-    many = Reader(html.page(summary, "1"))
-    groups = [item["id"] for item in many.all("details") if (item["id"] or "").startswith("vips-")]
-    assert groups[0] == "vips-unanswered-default", "what is broken comes first"  # vips-HEALTH-POOL
-    assert not [item for item in many.all("details") if "open" in item]
+    broken = {f"10.20.30.{number}" for number in range(3)}
+    summary = overview(
+        change_vips(cluster(services), lambda _, vip: {"answering": False} if vip.address in broken else {})
+    )
+    on_top, folded = html.page(summary, "1").split('<details id="vips-default">')
+    assert (on_top.count("<code>10.20"), folded.count("<code>10.20")) == (3, 100), "what is broken is in view"
 
 
 async def test_simultaneous_requests_read_the_cluster_once() -> None:
