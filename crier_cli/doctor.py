@@ -1,7 +1,7 @@
 """`crier doctor`: checks the cluster for common mistakes, and says how to correct them.
 
-The checks themselves are in `crier.diagnosis`.  This module adds a check of the user's RBAC permissions, and
-prints the results.
+The checks themselves are in `crier.diagnosis`.  This module adds checks of the user's RBAC permissions and
+of the ICMP redirects on the user's machine, and prints the results.
 """
 
 from __future__ import annotations
@@ -16,10 +16,11 @@ import msgspec
 import trio
 
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
+from crier.diagnosis.checks.client.next_hop import warn_of_redirect
 from crier.diagnosis.checks.node_death import describe_node_death
 from crier.diagnosis.checks.nodes import report_pod_failover_inactive
 from crier.diagnosis.diagnose import diagnose
-from crier.diagnosis.finding import Finding
+from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.message import Message
 from crier.diagnosis.scales import State
 from crier.inspect.cluster import ClusterState
@@ -37,6 +38,8 @@ from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Table
 from crier_cli.common.parsers import make_parser
 from crier_cli.common.progress import DIAGNOSIS, waiting_for
+from crier_cli.why.client_location import find_location
+from crier_cli.why.local_probes import find_source, read_machine
 
 ORDER: Final = ("fail", "warn", "skipped", "ok")
 """The states of checks, in the order in which they are printed."""
@@ -168,9 +171,21 @@ async def examine(command: Command, options: ReadOptions) -> tuple[ClusterState,
         advice = [*describe_node_death(cluster), *report_pod_failover_inactive(cluster)]
         with suppress(NotRead):
             advice += describe_bgp_failover(cluster)
-        findings = (*permissions, *diagnose(cluster), *advice)
+        findings = (*permissions, *diagnose(cluster), *advice, *await _check_redirects(cluster))
         checks = tuple(Check.from_finding(each.for_all_subjects()) for each in findings)
     return cluster, Report(checks, count_states(checks))
+
+
+async def _check_redirects(cluster: ClusterState) -> Iterable[Finding]:
+    """Report the VIPs for which this machine follows an ICMP redirect to one node."""
+    machine = await read_machine(cluster.read_part.services_by_vip)
+    gateways = {each.gateway for each in machine.routes}
+    unusual = (
+        each for each, hop in machine.next_hops.items() if hop.gateway and str(hop.gateway) not in gateways
+    )
+    locations = {each: find_location(cluster.read_part, machine, each, find_source(each)) for each in unusual}
+    found = ((address, warn_of_redirect(each)) for address, each in locations.items() if each.redirected_by)
+    return merge_findings("Address", found)
 
 
 def count_states(checks: Iterable[Check]) -> dict[str, int]:

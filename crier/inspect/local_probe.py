@@ -51,6 +51,10 @@ class ClientLocation:
     """Why this machine sends no test at all; "" if it does."""
     gateway: str = ""
     """The next hop to the address; "" if there is none, or if it is unknown."""
+    next_node: str = ""
+    """The node that is this next hop; "" for a router."""
+    redirected_by: str = ""
+    """The router in the routing table, if an ICMP redirect has replaced it as the next hop."""
 
     @property
     def may_be_routed(self) -> bool:

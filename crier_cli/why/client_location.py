@@ -11,15 +11,17 @@ three cases:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address, ip_network
 
 from crier.diagnosis.observer import is_off_subnet, parse_address_or_none
 from crier.inspect.cluster import ClusterState
 from crier.inspect.local_probe import ClientLocation
 from crier.inspect.speaker_documents import KernelRoute
+from crier.net.route_lookup import NextHop
 from crier.policy.network_policy import is_within
+from crier.policy.node_addresses import find_node_addresses
 from speaker.controlplane.pages.kernel_routes import find_route, parse_routes
 
 
@@ -28,10 +30,12 @@ class Machine:
     """The routing and neighbor tables of this machine.  Reading them sends no packet."""
 
     routes: Sequence[KernelRoute] = ()
-    neighbors: Collection[str] = ()
-    """The MAC addresses in its neighbor table."""
+    neighbors: Mapping[str, str] = field(default_factory=dict)
+    """The MAC addresses in its neighbor table, by IP address."""
     api_host: str = ""
     """The address or name at which it reaches the API server."""
+    next_hops: Mapping[str, NextHop] = field(default_factory=dict)
+    """Where its kernel really sends the packets for some addresses.  The routing table lacks redirects."""
 
     def find_route(self, address: str) -> KernelRoute | None:
         parsed = parse_address_or_none(address)
@@ -65,12 +69,41 @@ def find_location(cluster: ClusterState, machine: Machine, address: str, source:
         # (`is_off_subnet`).  This machine is then where the clients are.
         is_conclusive = _is_beside_nodes(cluster, machine, nodes) and is_off_subnet(cluster, address)
         doubt = "" if is_conclusive else "it may have no route there"
-        return ClientLocation(source, doubt=doubt, gateway=route.gateway if route else "")
+        location = ClientLocation(source, doubt=doubt, gateway=route.gateway if route else "")
+        return _add_next_hop(cluster, machine, location, route, machine.next_hops.get(address))
     if _is_node_lan(cluster, machine, route.network):
         return ClientLocation(source, route.interface)
     return ClientLocation(
         source, route.interface, doubt=f"its {route.network} may be another LAN than that of the nodes"
     )
+
+
+def _add_next_hop(
+    cluster: ClusterState,
+    machine: Machine,
+    location: ClientLocation,
+    route: KernelRoute | None,
+    hop: NextHop | None,
+) -> ClientLocation:
+    """Replace the gateway of the routing table with the kernel's choice, and say whether that is a node."""
+    if hop is None or hop.gateway is None:
+        return location
+    nodes = {
+        str(address): each.node
+        for address, each in find_node_addresses(cluster.nodes.values(), cluster.leases).items()
+    }
+    # An IPv6 redirect names a link-local address, which only the MAC address ties to a node.
+    by_mac = {
+        each.mac: node for node, host in cluster.host_reports.items() for each in host.interfaces if each.mac
+    }
+    gateway = str(hop.gateway)
+    node = nodes.get(gateway) or by_mac.get(machine.neighbors.get(gateway, ""), "")
+    is_new = all(each.gateway != gateway for each in machine.routes) and (node or hop.gateway.is_link_local)
+    # Policy routing and multipath routes also choose gateways that `routes` lacks.
+    router = (
+        route.gateway if route and route.interface == hop.interface and route.gateway not in nodes else ""
+    )
+    return replace(location, gateway=gateway, next_node=node, redirected_by=router if is_new else "")
 
 
 def _may_reach(machine: Machine, address: str, nodes: Sequence[str]) -> bool:
@@ -99,4 +132,4 @@ def _is_node_lan(cluster: ClusterState, machine: Machine, subnet: str) -> bool:
     neighbor table must have the MAC address of a node or of a node's router.
     """
     macs_on_lan = {*cluster.node_macs, *cluster.routers} - {"", "00:00:00:00:00:00"}
-    return is_within(machine.api_host, [subnet]) or not macs_on_lan.isdisjoint(machine.neighbors)
+    return is_within(machine.api_host, [subnet]) or not macs_on_lan.isdisjoint(machine.neighbors.values())

@@ -25,7 +25,12 @@ import msgspec
 
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.checks.client.arp import THIS_MACHINE, check_neighbor_entry, judge_replies
-from crier.diagnosis.checks.client.connections import FailureExplainer, check_stalled_clients
+from crier.diagnosis.checks.client.connections import (
+    FailureExplainer,
+    check_bypassed_router,
+    check_stalled_clients,
+)
+from crier.diagnosis.checks.client.next_hop import judge_next_hop
 from crier.diagnosis.checks.return_path import find_asymmetry
 from crier.diagnosis.checks.vip.clients import describe_counts, explain_failing_clients
 from crier.diagnosis.finding import Finding, step_finding
@@ -260,6 +265,10 @@ class ClientPath:
 
     def _judge_this_machine(self, local: LocalProbe) -> list[Finding]:
         failures: list[tuple[int, Finding]] = []
+        hop = judge_next_hop(self._cluster, self._service, self._vip, local)
+        if hop and hop.severity == "error":  # it explains all ports, also those that were not tested
+            self._rows = {key: replace(row, this_machine="fail") for key, row in self._rows.items()}
+            return [hop]
         for result in (result for result in local.connections if result.sent):
             row = replace(self._get_row("TCP", result.port), this_machine="ok")
             if result.accepted < result.sent:
@@ -269,7 +278,7 @@ class ClientPath:
                 failures.append((result.port, failure))
                 row = replace(row, this_machine=_read_outcome(failure))
             self._rows["TCP", result.port] = row
-        return [*self._list_local_steps(local), *self._merge_ports(failures)]
+        return [*self._list_local_steps(local), *filter(None, [hop]), *self._merge_ports(failures)]
 
     def _merge_ports(self, failures: Iterable[tuple[int, Finding]]) -> Iterator[Finding]:
         """Yield one step for all ports that have failed alike, with the remedy for the first of them."""
@@ -299,6 +308,7 @@ class ClientPath:
             yield from check_neighbor_entry(self._cluster, self._vip, local)
             if local.answer is not None:
                 yield judge_replies(self._cluster, self._vip, local.answer, local.location)
+        yield from check_bypassed_router(self._cluster, self._vip, local)
         if local.open_ports:
             ports = format_ranges(local.open_ports)
             yield step_finding(StepName.CLIENT, "ok", f"{local.address}: port {ports} answers {THIS_MACHINE}")

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address
@@ -33,6 +33,7 @@ from crier.kube.model.service import Service
 from crier.net import tcp_check
 from crier.net.lan_client import Destination, count_replies
 from crier.net.responders import own_address
+from crier.net.route_lookup import find_next_hop
 from crier_cli.common.address_query import may_send_frames, read_neighbors, require_raw_socket_on, resolve
 from crier_cli.common.command import Command
 from crier_cli.common.flags import may_test_as_client
@@ -63,16 +64,13 @@ async def probe_from_this_machine(
         return ()
     # A stale entry in the neighbor table shows that this machine has missed a failover.  The tests would
     # correct the entry, so read the table first.
-    neighbors = await read_neighbors()
-    machine = Machine(
-        read_routes(), set(neighbors.values()), urlsplit(command.api.transport.host).hostname or ""
-    )
+    addresses = list(filter(parse_address_or_none, service.ingress_ips))
+    machine = await read_machine(addresses, urlsplit(command.api.transport.host).hostname or "")
     ports = [port.port for port in sort_main_ports_first(service) if port.protocol == "TCP"][:MAX_PORTS]
     # A port that opens on demand awaits one certain client, whose place a full connection would take.
     on_demand = find_on_demand_ports(service)
     main_ports = [port for port in ports if ("TCP", port) not in on_demand]
     full_ports = main_ports if command.options.reach_application else []
-    addresses = list(filter(parse_address_or_none, service.ingress_ips))
     tests: dict[str, LocalProbe] = {}
     turn = trio.Lock()
 
@@ -86,7 +84,7 @@ async def probe_from_this_machine(
         # shows that.
         skips_kernel_test = interface and not is_off_subnet(cluster, address)
         with waiting_for(f"replies from {address} to this machine"):
-            test = LocalProbe(address, location, known_mac=neighbors.get(address, ""))
+            test = LocalProbe(address, location, known_mac=machine.neighbors.get(address, ""))
             test = await _resolve(cluster, test)
             async with turn:
                 test = await _try_ports(test, ports, full_ports)
@@ -100,6 +98,16 @@ async def probe_from_this_machine(
         for address in addresses:
             nursery.start_soon(probe, address)
     return tuple(tests[address] for address in addresses)
+
+
+async def read_machine(addresses: Iterable[str], api_host: str = "") -> Machine:
+    """Read this machine's tables, and its next hop to each of these addresses.  That sends no packet."""
+    next_hops = {}
+    for address in addresses:
+        with suppress(OSError, ValueError):
+            if hop := find_next_hop(ip_address(address)):
+                next_hops[address] = hop
+    return Machine(read_routes(), await read_neighbors(), api_host, next_hops)
 
 
 def find_source(address: str) -> str:

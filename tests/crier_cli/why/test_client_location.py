@@ -13,6 +13,7 @@ address at which it reaches the API server.  `source` is the address from which 
 from __future__ import annotations
 
 from dataclasses import replace
+from ipaddress import ip_address
 from types import SimpleNamespace
 
 import pytest
@@ -22,12 +23,14 @@ from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
 from crier.net import tcp_check
+from crier.net.route_lookup import NextHop
 from crier_cli.why.client_location import Machine, find_location
 from crier_cli.why.command import explain
 from crier_cli.why.explanation import Explanation
 from crier_cli.why.local_probes import confirm_with_kernel, probe_from_this_machine, try_closing
 from tests.crier.diagnosis.builders import with_host
 from tests.crier_cli.admission_states import CLIENTS, VIP, restricted_cluster
+from tests.crier_cli.builders import cluster
 
 NODE_MAC, OTHER_MAC, SOURCE = "02:00:00:00:00:01", "02:00:00:00:00:99", "10.20.30.50"
 STATE = with_host(  # without arguments, `restricted_cluster` is healthy and admits all clients
@@ -48,9 +51,21 @@ NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
     [
         # The API server, or a node among the neighbors, shows that the subnet is the nodes' LAN.
         (Machine([DEFAULT, LAN], api_host="10.20.31.101"), SOURCE, "eth0", False, True),
-        (Machine([LAN], neighbors=[NODE_MAC], api_host="127.0.0.1"), SOURCE, "eth0", False, True),
+        (
+            Machine([LAN], neighbors={"10.20.31.9": NODE_MAC}, api_host="127.0.0.1"),
+            SOURCE,
+            "eth0",
+            False,
+            True,
+        ),
         # Here nothing shows it.
-        (Machine([DEFAULT, LAN], neighbors=[OTHER_MAC], api_host="k8s.example"), SOURCE, "eth0", True, True),
+        (
+            Machine([DEFAULT, LAN], neighbors={"10.20.31.9": OTHER_MAC}, api_host="k8s.example"),
+            SOURCE,
+            "eth0",
+            True,
+            True,
+        ),
         (Machine([DEFAULT], api_host="10.20.31.101"), "192.168.1.5", "", True, True),  # only a default route
         (Machine([DEFAULT], api_host="127.0.0.1"), "192.168.1.5", "", False, False),  # only an SSH tunnel
         (Machine([LAN], api_host="10.20.31.101"), "10.20.31.102", "", False, False),  # a node
@@ -227,5 +242,46 @@ def test_a_machine_whose_connections_work_in_part_has_a_way_there() -> None:
 )
 def test_a_host_route_can_lead_away_from_the_lan(network, interface, gateway, is_routed):
     routes = [LAN, KernelRoute("2001:db8::/64", "eth0"), KernelRoute(network, interface, gateway)]
-    location = find_location(STATE, Machine(routes, [NODE_MAC]), network.partition("/")[0], SOURCE)
+    location = find_location(
+        STATE, Machine(routes, {"10.20.31.9": NODE_MAC}), network.partition("/")[0], SOURCE
+    )
     assert (location.may_be_routed, location.gateway) == (is_routed, gateway)
+
+
+ROUTER, IRIS2 = "10.20.31.254", "10.20.31.102"
+NODES_LAN = KernelRoute("10.20.31.0/24", "eth0")
+
+
+@pytest.mark.parametrize(
+    ("in_table", "hop", "node", "redirected_by"),
+    [
+        (ROUTER, ("eth0", ROUTER), "", ""),
+        (ROUTER, ("eth0", IRIS2), "iris2", ROUTER),
+        (IRIS2, ("eth0", IRIS2), "iris2", ""),  # a static route
+        (ROUTER, ("eth1", IRIS2), "iris2", ""),  # a route in another table
+        (ROUTER, ("eth0", "10.20.31.253"), "", ""),  # the second router of a multipath route
+        ("10.20.31.101", ("eth0", IRIS2), "iris2", ""),  # this machine peers with the nodes
+        ("fe80::1", ("eth0", "fe80::11"), "iris1", "fe80::1"),
+        ("fe80::1", ("eth0", "fe80::12"), "", "fe80::1"),  # its node does not answer
+    ],
+)
+def test_the_kernels_next_hop_counts(in_table, hop, node, redirected_by):
+    routes = NODES_LAN, KernelRoute("0.0.0.0/0", "eth0", in_table)
+    next_hops = {VIP: NextHop(hop[0], ip_address(hop[1]))}
+    found = find_location(
+        STATE, Machine(routes, {"fe80::11": NODE_MAC}, next_hops=next_hops), VIP, "10.20.31.9"
+    )
+    assert (found.gateway, found.next_node, found.redirected_by) == (hop[1], node, redirected_by)
+
+
+@pytest.mark.parametrize(
+    ("dead", "accepted", "is_fault"), [(["iris2"], 0, True), (["iris2"], None, True), ([], 3, False)]
+)
+def test_a_redirect_to_a_dead_node_is_the_fault_also_without_a_tcp_port(dead, accepted, is_fault):
+    state = cluster(dead=dead, owners={VIP: "iris1"})
+    location = ClientLocation(SOURCE, gateway=IRIS2, next_node="iris2", redirected_by=ROUTER)
+    tested = () if accepted is None else (LanConnection("", VIP, 80, sent=3, accepted=accepted),)
+    found = explain(state, state.services["default/web"], {}, [LocalProbe(VIP, location, connections=tested)])
+    (step,) = (each for each in found.steps if "ICMP redirect" in each.text)
+    assert (step.state, "iris2 is down" in step.text) == ("fail" if is_fault else "warn", is_fault)
+    assert ("ICMP redirect" in found.conclusion) == is_fault

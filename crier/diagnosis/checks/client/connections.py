@@ -8,7 +8,7 @@ would fail, too.  For example, if port 80 refuses node-2, but loadBalancerSource
 Likewise, a laptop behind a router may just have no route to the VIP.  Its `location.doubt` says so, and its
 failure is printed under the name `here`.  On the nodes' LAN, the same failure is an error, named `client`.
 
-A test shows only a symptom, so the findings have the grade `possible`.  `crier why` then looks for the cause
+A test shows only a symptom, so most findings have the grade `possible`.  `crier why` then looks for the cause
 among the cluster's checks: on the node for `PORT_FAILS`, and also on the way there for `CLIENTS_FAIL`.
 """
 
@@ -20,6 +20,7 @@ from typing import Final
 
 from crier.diagnosis.admission import Admission
 from crier.diagnosis.checks.client.arp import THIS_MACHINE
+from crier.diagnosis.checks.client.next_hop import ACCEPT_ONE_DIRECTION
 from crier.diagnosis.checks.return_path import find_attached_interfaces
 from crier.diagnosis.checks.vip.serving_nodes import NO_LISTENER
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, step_finding
@@ -28,9 +29,9 @@ from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
-from crier.inspect.local_probe import ClientLocation, LocalProbe
+from crier.inspect.local_probe import REACH_APPLICATION, ClientLocation, LocalProbe
 from crier.inspect.port_clients import ON_LAN, ROUTED, PortClients
-from crier.ops.remedies import node_remedy, target_port_remedy, tcpdump_remedy
+from crier.ops.remedies import Remedy, format_command, node_remedy, target_port_remedy, tcpdump_remedy
 from crier.ops.text import short_list
 from crier.policy.network_policy import is_within
 
@@ -152,7 +153,9 @@ class FailureExplainer:
             fault,
             evidence=f"the SYN went to the router {location.gateway}, and the reply came straight from "
             f"{short_list(nodes_in_subnet)}, in the subnet of {THIS_MACHINE}",
-            causes=("the router is a stateful firewall, and drops what it sees in only one direction",),
+            text=f"{text}: the router is a stateful firewall, and sees only one direction",
+            grade="follows",
+            remedy=ACCEPT_ONE_DIRECTION,
         )
 
     def _find_without_route(self, client: str) -> list[str]:
@@ -186,12 +189,26 @@ def find_nodes_bypassing_router(
     cluster: ClusterState, nodes: Iterable[str], location: ClientLocation
 ) -> list[str]:
     """Return the nodes that reply straight to this machine, although its requests pass a router."""
-    hosts = cluster.host_reports if location.gateway else {}
+    hosts = cluster.host_reports if location.gateway and not location.next_node else {}
     return [
         node
         for node in nodes
         if node in hosts and find_attached_interfaces(hosts[node].routes, [location.source])
     ]
+
+
+def check_bypassed_router(cluster: ClusterState, vip: VipLine, local: LocalProbe) -> Iterator[Finding]:
+    """Warn if only a handshake has passed a router that sees none of the replies."""
+    is_unproven, router = local.open_ports and not local.has_tested_close, local.location.gateway
+    if is_unproven and find_nodes_bypassing_router(cluster, vip.serving_nodes, local.location):
+        yield Finding(
+            "warning",
+            f"replies bypass the router {router}; if it is a stateful firewall, connections hang",
+            Remedy("test that", format_command("crier", "why", vip.address, REACH_APPLICATION)),
+            grade="possible",
+            about=vip.address,
+            check=StepName.HERE,
+        )
 
 
 def check_stalled_clients(vip: VipLine, ports: Sequence[PortClients]) -> Iterator[Finding]:
@@ -219,7 +236,7 @@ def _blame_way_to_lan(fault: Finding, location: ClientLocation, *, serves_client
     """Add to a failure of this machine that real clients, or else other nodes, get replies."""
     causes = [] if serves_clients else ["a firewall that admits only the cluster"]
     if location.gateway:
-        causes.append(f"a firewall or route of the router {location.gateway}")
+        causes.append(f"a firewall or route of {location.next_node or f'the router {location.gateway}'}")
     evidence = _compare_with("clients" if serves_clients else "nodes")
     return replace(fault, symptom=Symptom.CLIENTS_FAIL, evidence=evidence, causes=(*causes, *LOCAL_CAUSES))
 
