@@ -153,10 +153,8 @@ class StatusPage:
                 cpu_time = time.process_time()
                 cluster = await self._read_cluster()
                 await self._count_connections(cluster)
-                self._overview, self._responses = (
-                    await _in_thread(partial(overview, cluster, self._seen_at)),
-                    {},
-                )
+                self._overview = await _in_thread(partial(overview, cluster, self._seen_at))
+                self._responses = {}
                 if any(vip.answering for vip in self._overview.vips):
                     self._seen_at = [*self._seen_at[-round(HOUR / MAX_AGE) :], self._overview.at]
                 nodes = self._overview.nodes
@@ -202,9 +200,8 @@ class StatusPage:
         reader = ClusterReader(self._api, self._namespace, self._pods)
         if services := dict(self._services()):
             cluster = await reader.read(replace(OPTIONS, kinds=OPTIONS.kinds - {"services"}))
-            cluster = cluster.with_services(
-                dict(self._services()) or services
-            )  # as new as the speakers' reports
+            # Copy them again, because the speakers' reports may show a move that the first copy lacks.
+            cluster = cluster.with_services(dict(self._services()) or services)
         else:
             cluster = await reader.read(OPTIONS)
         controllers = (

@@ -43,7 +43,7 @@ class Announcement:
 
 
 def draw(overview: Overview, colours: Mapping[str, int]) -> str:
-    """Return a row for each Service, the last change first.  `colours`: the nodes' numbers in the style."""
+    """Return a row for each Service, the last change first.  `colours`: each node's number in the CSS."""
     now = _parse(overview.at)
     found = list(find_announcements(overview, now).items())
     found.sort(key=lambda each: (len(each[1]) == 1, -each[1][-1].begin))  # new Services come last
