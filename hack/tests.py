@@ -18,8 +18,9 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from heapq import nlargest
 from pathlib import Path
 from typing import Final
 
@@ -32,7 +33,7 @@ CORES: Final = min(len(os.sched_getaffinity(0)), 4)
 PARTS: Final = {
     "test": ("-m", "not system and not extended", "--few-examples", f"-n{CORES}"),
     "extended": ("-m", "not system and (extended or hypothesis)", f"-n{CORES}"),
-    "system": ("-m", "system and not long", "--durations=20", f"-n{CORES + 1}"),  # more labs slow each other
+    "system": ("-m", "system and not long", f"-n{CORES + 1}"),  # with more, the labs slow each other down
     "long": ("-m", "long", "-n0"),
 }
 """The arguments of pytest for each part."""
@@ -40,6 +41,7 @@ GO_RUNTIME: Final = {"GOMAXPROCS": "1", "GOGC": "400"}
 """Saves a third of the CPU time of kube-apiserver, Helm and kubectl, which the system tests start often."""
 SESSION_NICENESS: Final = -6
 """Gives a session the CPU share of four."""
+SLOWEST_FILES: Final = 40
 INTERRUPTED: Final = 130
 
 Notes = defaultdict[str, dict[str, str]]
@@ -107,6 +109,15 @@ def raised_session_priority() -> Iterator[None]:
         yield
 
 
+def print_slowest_files(seconds: Mapping[str, str]) -> None:
+    files: defaultdict[str, float] = defaultdict(float)
+    for step, duration in seconds.items():
+        files[step.partition("::")[0]] += float(duration)
+    print(f"\nThe slowest files, of {sum(files.values()):.0f} s on all workers:")
+    for file in nlargest(SLOWEST_FILES, files, key=files.__getitem__):
+        print(f"{files[file]:5.0f} s  {file}")
+
+
 def main(parts: Sequence[str], given: Sequence[str]) -> int:
     if set(parts) <= {"test", "extended"}:
         restart_in_user_namespace()
@@ -118,6 +129,8 @@ def main(parts: Sequence[str], given: Sequence[str]) -> int:
         with raised_session_priority() if part == "system" else nullcontext():
             for what, tests in run_part(part, given).items():
                 notes[what].update(tests)
+    if "system" in parts:
+        print_slowest_files(notes["seconds"])
     for what in ("with a second lab", "failed"):
         for test in notes[what]:
             print(f"{what}: {test}")

@@ -132,7 +132,7 @@ def real_program(command: Sequence[str | os.PathLike[str]]) -> str | None:
 
 
 class Notes:
-    """Writes one line of JSON for each failure, skip and test that is left out: what, test and details."""
+    """Writes one line of JSON for each result, duration and test that is left out: what, test and details."""
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
@@ -158,6 +158,7 @@ class Notes:
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if self._worker is None:
+            self._write("seconds", f"{report.nodeid}::{report.when}", f"{report.duration:.3f}")
             if report.failed:
                 self._write("failed", report.nodeid)
                 if getattr(report, "has_no_lab", False):
