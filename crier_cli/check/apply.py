@@ -104,7 +104,10 @@ def _merge(last: Document, wanted: Document, live: Document) -> Document:
         elif key == "ports" and isinstance(value, list):
             # kubectl matches ports by their number, and keeps those that another client has added.
             known = [mapping_at(port).get("port") for port in (*value, *_list_at(last, key))]
-            result[key] = [*value, *(port for port in _list_at(live, key) if port.get("port") not in known)]
+            result[key] = [
+                *value,
+                *(port for port in _list_at(live, key) if mapping_at(port).get("port") not in known),
+            ]
         else:
             result[key] = value
     return result

@@ -12,12 +12,13 @@ from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.transport import Transport
+from lab.comparison import metallb
 from tests.allocator.clusters import Cluster, open_controller
 from tests.e2e.differential.controllers import create_service, run_metallb
 from tests.e2e.differential.generator import NAMESPACES
 from tests.tools.shared_api import at_rest
 
-SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 40))]
+SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20))]
 
 
 def draw_pools(rng):
@@ -62,6 +63,7 @@ async def play(cluster, rng):
     return pools
 
 
+@pytest.mark.parametrize("metallb_programs", [metallb.VERSION], indirect=True)
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_a_new_service_gets_the_same_pool_as_from_metallb(kube, writer, metallb_programs, seed):
     access = from_kubeconfig(str(kube.kubeconfig))

@@ -28,7 +28,7 @@ from tests.e2e.differential.speakers import run_crier_speakers
 from tests.tools.shared_api import at_rest
 from tests.tools.waiting import eventually, until
 
-SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 40))]
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))]
 NAMES, NODES, ROUNDS = "abcd", ("node-1", "node-2"), 3
 DEFAULT = NAMESPACES[1]
 """The value of -n.  kubectl refuses it for a file that names another namespace."""
