@@ -179,8 +179,11 @@ class ExistingAddresses:
             return request
         resolved = add_external_ips(request, table)
         own = {ip for ip in present if table.pools.pool_containing(ip) and not table.belongs_to_node(ip)}
-        if not own and (lost := self._state.former.list_involuntary(key)):
-            own = set(lost[0].addresses)
+        for lost in () if own else self._state.former.list_involuntary(key):
+            # The memory of a pool that is gone for good must not keep the field from counting.
+            if lost.kind.is_protected or table.pools.pool_that_may_allocate_all(lost.addresses):
+                own = set(lost.addresses)
+                break
         if resolved != request and (follows or own in (set(), set(resolved.addresses))):
             self._from_external_ips.add(key)
         review.follows_external_ips = follows or key in self._from_external_ips

@@ -289,4 +289,4 @@ def parse_former(text: str) -> tuple[tuple[Address, ...], float]:
     addresses_text, _, time = text.partition(_UNTIL)
     addresses = tuple(parse_address(part) for part in addresses_text.split(",", 2))
     family_of_all(addresses)
-    return addresses, parse_time(time)
+    return addresses, max(0.0, parse_time(time))  # `format_former` cannot write each earlier time

@@ -161,6 +161,17 @@ def test_a_late_repair_of_a_pool_without_auto_assign_restores_its_addresses():
     assert hosts(cluster.set_pools().wait(HOURS).set_pools(manual).settle()) == {"p": 3, "q": 1, "r": 2}
 
 
+@pytest.mark.parametrize(("repaired", "host"), [([], 12), ([lan(1, 3)], 3)])
+def test_external_ips_count_unless_a_late_repair_brings_the_former_address_back(repaired, host):
+    cluster = three_services().set_pools().wait(HOURS).change("p", external_ips=("192.0.2.12",))
+    assert hosts(cluster.set_pools(lan(11, 13, "manual", autoAssign=False), *repaired).settle())["p"] == host
+
+
+def test_an_annotation_can_have_any_past_time():
+    ancient = service("a", annotations={ANNOTATION: "192.0.2.9 until 0001-01-01T00:00:00+14:00"})
+    assert hosts(simulate([lan(1, 1)], ancient).settle()) == {"a": 1}
+
+
 def test_the_annotation_of_a_memory_has_a_time_that_has_passed():
     """Controllers that know no memory skip such an entry."""
     cluster = three_services().set_pools().wait(HOURS).set_pools(lan(11, 13)).wait(HOURS)
