@@ -72,10 +72,29 @@ def test_green_needs_served_clients(by_node, health, shown, verdict):
 )
 def test_status_names_the_node_and_why_the_cause(clients, words, cause):
     (problem,) = list_problems(state := serving(iris1=[clients]))
-    assert (problem.text.summary, problem.command) == (words, "crier why default/web")
+    assert problem.text.summary == words
     conclusion = why(state).conclusion
     assert words in conclusion.summary
     assert cause in conclusion.causes[0]
+
+
+@pytest.mark.parametrize(
+    ("services", "refusals", "remedy"),
+    [
+        (
+            ["web"],
+            40,
+            "compare its targetPort with the port of its pods: kubectl -n default describe service web",
+        ),
+        (["web"], 0, "find the cause: crier why default/web"),
+        (["web", "mail"], 40, f"find the cause: crier why {WEB}"),
+    ],
+)
+def test_status_points_to_the_target_port_of_a_single_service_that_refuses(services, refusals, remedy):
+    state = cluster(dict.fromkeys(services, (WEB,)), placed=dict.fromkeys(services, "iris1"))
+    state = with_clients(state, {"iris1": [replace(DEAD, refusals=refusals)]})
+    (problem,) = (each for each in list_problems(state) if "got a reply" in each.text)
+    assert problem.remedy == remedy
 
 
 def test_a_known_cause_replaces_the_guesses():

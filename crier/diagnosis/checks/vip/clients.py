@@ -33,11 +33,14 @@ def judge_clients(observed: Observations, announced: VipHealth) -> VipHealth:
     ]
     note, blames_node = _describe_ports(node, alike), node in observed.silent_nodes
     subject = observed.address if len(observed.services) > 1 else observed.service
+    remedy = Remedy("find the cause", format_command("crier", "why", subject))
+    if worst.refusals and len(observed.services) == 1:
+        remedy = target_port_remedy(observed.service)
     # Findings with the same heading and text are merged.
     cause = Finding(
         "warning",
         "its clients get no reply" if blames_node else note,
-        Remedy("find the cause", format_command("crier", "why", subject)),
+        remedy,
         grade="possible",
         about=node if blames_node else observed.address,
         symptom=_find_symptom(worst),
