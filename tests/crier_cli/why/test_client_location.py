@@ -15,15 +15,18 @@ from __future__ import annotations
 from dataclasses import replace
 from ipaddress import ip_address
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
+from crier.inspect.reader import ReadOptions
 from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
 from crier.net import tcp_check
 from crier.net.route_lookup import NextHop
+from crier_cli import doctor
 from crier_cli.why.client_location import Machine, find_location
 from crier_cli.why.command import explain
 from crier_cli.why.explanation import Explanation
@@ -285,3 +288,39 @@ def test_a_redirect_to_a_dead_node_is_the_fault_also_without_a_tcp_port(dead, ac
     (step,) = (each for each in found.steps if "ICMP redirect" in each.text)
     assert (step.state, "iris2 is down" in step.text) == ("fail" if is_fault else "warn", is_fault)
     assert ("ICMP redirect" in found.conclusion) == is_fault
+
+
+def explain_from(state, location, accepted):
+    own = LocalProbe(VIP, location, connections=syns(accepted=accepted))
+    return explain(state, state.services["default/web"], {}, [own])
+
+
+def test_a_static_route_to_a_node_without_a_pod_is_the_fault():
+    location = ClientLocation(SOURCE, gateway=IRIS2, next_node="iris2")
+    found = explain_from(cluster(local={"web": "iris1"}), location, accepted=0)
+    assert "the route of this machine leads to iris2, which does not announce" in found.conclusion
+    assert "iris2 has no ready pod" in found.conclusion
+
+
+def test_a_redirect_to_an_unknown_link_local_address_is_the_fault():
+    location = ClientLocation(SOURCE, gateway="fe80::12", redirected_by="fe80::1")
+    assert "no node that answers has this next hop" in explain_from(STATE, location, accepted=0).conclusion
+
+
+@pytest.mark.parametrize(("routes", "warnings"), [((LAN,), 1), ((), 0)], ids=["beside the node", "far away"])
+def test_a_handshake_does_not_prove_a_router_that_the_replies_bypass(routes, warnings):
+    state = with_host(STATE, "iris1", routes=routes)
+    found = explain_from(state, ClientLocation(SOURCE, gateway=ROUTER), accepted=3)
+    assert sum(f"replies bypass the router {ROUTER}" in each.text for each in found.steps) == warnings
+
+
+@pytest.mark.parametrize(("hop", "states"), [(IRIS2, ["warn"]), (ROUTER, [])])
+async def test_doctor_warns_on_a_machine_that_follows_a_redirect(hop, states, monkeypatch):
+    routes = NODES_LAN, KernelRoute("0.0.0.0/0", "eth0", ROUTER)
+    machine = Machine(routes, next_hops={VIP: NextHop("eth0", ip_address(hop))})
+    monkeypatch.setattr(doctor, "check_permissions", AsyncMock(return_value=()))
+    monkeypatch.setattr(doctor, "read_cluster_best_effort", AsyncMock(return_value=STATE))
+    monkeypatch.setattr(doctor, "read_machine", AsyncMock(return_value=machine))
+    monkeypatch.setattr(doctor, "find_source", lambda _: "10.20.31.9")
+    _, report = await doctor.examine(None, ReadOptions(host=True))
+    assert [each.state for each in report.checks if each.name == "redirects"] == states
