@@ -18,11 +18,10 @@ from dataclasses import astuple, dataclass, replace
 from functools import partial
 from itertools import chain
 from math import inf
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from crier.diagnosis.metallb_messages import read_announcement
-from crier.election.move_causes import MoveCause
+from crier.election.move_causes import NO_OTHER_OWNER, MoveCause
 from crier.inspect.objects import Event
 from crier.kube.model.announcement import BEGAN, CAUSE, ENDED, WHY
 from crier.kube.model.service import Service
@@ -36,8 +35,6 @@ OUTAGE_START_REASONS: Final = frozenset({ENDED, "addressUnanswered"})
 """Reasons of Events after which no node serves a Service: it is not announced, or gets no ARP reply."""
 OUTAGE_END_REASONS: Final = frozenset({BEGAN, "addressAnsweredWell"})
 """Reasons of Events after which a node serves the Service again."""
-NO_RECORD: Final = "no other speaker has it"
-"""Why a speaker starts to announce a Service if no speaker remembers an owner, because all have been down."""
 START_TIME: Final = 10.0
 """Seconds in which starting speakers announce all VIPs.  What was seen in that time belongs to the start."""
 
@@ -122,9 +119,7 @@ def _count_seconds_apart(move: Move, of_event: Move) -> float:
     return inf
 
 
-def reconstruct_moves(
-    events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType({})
-) -> tuple[Move, ...]:
+def reconstruct_moves(events: Iterable[Event], owners: Mapping[str, str]) -> tuple[Move, ...]:
     """Return the moves, the newest first.
 
     The API server keeps Events for an hour, and of a repeated Event only the first and the last time.
@@ -246,7 +241,7 @@ def reconstruct_outages(
             ongoing.setdefault(each.service, Outage(each.service, begin=each.at, end="", why=each.why))
         elif each.service in ongoing:
             ended.append(replace(ongoing.pop(each.service), end=each.at))
-        elif each.service in served_at and (each.cause or each.why) in (MoveCause.NO_SPEAKER, NO_RECORD):
+        elif each.service in served_at and (each.cause or each.why) in (MoveCause.NO_SPEAKER, NO_OTHER_OWNER):
             with suppress(ValueError):
                 count = bisect_left(seen_at, format_time(parse_time(each.at) - START_TIME))
                 ended.append(make_gap(each.service, each.at, seen_at[:count]))

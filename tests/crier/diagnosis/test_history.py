@@ -15,13 +15,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crier.diagnosis.history import (
-    NO_RECORD,
     Move,
     Outage,
     list_moves,
     reconstruct_moves,
     reconstruct_outages,
 )
+from crier.election.move_causes import NO_OTHER_OWNER
 from crier.kube.model.move_history import PastMove, format_history
 from crier.kube.model.timestamps import parse_time
 from speaker.controlplane.status.events import assigned, not_announced
@@ -33,7 +33,7 @@ FIRST, THEN, LAST = (f"2026-01-01T00:00:0{second}Z" for second in (1, 5, 9))
 
 def test_a_move_names_the_previous_node() -> None:
     assert reconstruct_moves(
-        [assigned_event("default/web", "a", FIRST), assigned_event("default/web", "b", THEN)]
+        [assigned_event("default/web", "a", FIRST), assigned_event("default/web", "b", THEN)], {}
     ) == (
         Move(THEN, "default/web", "b", "layer2", "a"),
         Move(FIRST, "default/web", "a", "layer2", ""),
@@ -44,14 +44,14 @@ def test_a_move_names_the_previous_node() -> None:
 def test_the_facts_of_an_event_are_read_as_a_speaker_writes_them(node: str, why: str) -> None:
     written = assigned(service("web"), node, why=why)
     (move,) = reconstruct_moves(
-        [event("default/web", written.reason, "changed text", FIRST, facts=written.facts)]
+        [event("default/web", written.reason, "changed text", FIRST, facts=written.facts)], {}
     )
     assert (move.node, move.protocol, move.why) == (node, "layer2", why)
 
 
 def test_metallbs_speakers_write_only_a_text() -> None:
     message = assigned(service("web"), "a", why="no answer from b: it is down").message
-    (move,) = reconstruct_moves([event("default/web", "nodeAssigned", message, FIRST)])
+    (move,) = reconstruct_moves([event("default/web", "nodeAssigned", message, FIRST)], {})
     assert (move.node, move.protocol, move.why) == ("a", "layer2", "no answer from b: it is down")
 
 
@@ -74,7 +74,7 @@ def test_an_outage_lasts_until_a_node_answers_again() -> None:
 def test_a_repeated_event_is_two_moves() -> None:
     # Kubernetes merges repeated Events, and keeps the first and the last time.
     events = [assigned_event("default/web", "a", LAST, first=FIRST), assigned_event("default/web", "b", THEN)]
-    assert [move.node for move in reconstruct_moves(events)] == ["a", "b", "a"]
+    assert [move.node for move in reconstruct_moves(events, {})] == ["a", "b", "a"]
 
 
 def test_the_owners_event_is_the_last_of_the_last_second() -> None:
@@ -94,7 +94,7 @@ def test_events_of_an_earlier_second_are_ordered_by_resource_version() -> None:
 
 @given(st.text(), st.text(max_size=40))
 def test_any_message_is_at_most_one_move(message: str, at: str) -> None:
-    assert len(reconstruct_moves([event("default/web", "nodeAssigned", message, at)])) <= 1
+    assert len(reconstruct_moves([event("default/web", "nodeAssigned", message, at)], {})) <= 1
 
 
 def test_a_node_that_was_cut_off_is_only_a_second_owner() -> None:
@@ -137,22 +137,22 @@ def started(node: str, at: str, why: str, cause: str = ""):
 @pytest.mark.parametrize(
     ("why", "cause", "is_gap"),
     [
-        (NO_RECORD, "", True),
+        (NO_OTHER_OWNER, "", True),
         ("a: its speaker is not reachable", "no_speaker", True),
-        (NO_RECORD, "owner_failed", False),
+        (NO_OTHER_OWNER, "owner_failed", False),
         ("b hands it over", "", False),
     ],
 )
 def test_a_start_that_no_speaker_has_expected_ends_a_time_without_knowledge(why, cause, is_gap) -> None:
     seen, starting, back = "2026-01-01T00:05:00Z", "2026-01-01T00:08:58Z", "2026-01-01T00:09:00Z"
-    events = [started("a", FIRST, NO_RECORD), started("a", back, why, cause)]
+    events = [started("a", FIRST, NO_OTHER_OWNER), started("a", back, why, cause)]
     for seen_at, begin in (((), FIRST), ((THEN, seen, starting), seen)):
         found = [(each.begin, each.end, each.is_certain) for each in reconstruct_outages(events, seen_at)]
         assert found == [(begin, back, False)] * is_gap
 
 
 def test_while_no_speaker_answers_nothing_is_known_since_the_last_sign() -> None:
-    (gap,) = reconstruct_outages([started("a", FIRST, NO_RECORD)], [THEN], ["default/web"])
+    (gap,) = reconstruct_outages([started("a", FIRST, NO_OTHER_OWNER)], [THEN], ["default/web"])
     assert (gap.begin, gap.end, gap.is_certain) == (THEN, "", False)
 
 
