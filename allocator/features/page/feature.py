@@ -7,30 +7,27 @@ from __future__ import annotations
 
 import functools
 import time
+from typing import TYPE_CHECKING
 
 from allocator.feature import Leadership, ReplicaFeature
 from crier import __version__
 from crier.kube.model.timestamps import format_time
-from crier.ops.http.server import Handler, Response
+from crier.ops.http.server import Handler
+
+if TYPE_CHECKING:
+    from allocator.features.page.serve import StatusPage
 
 
 class StatusPageRoutes(ReplicaFeature):
     """Passes the requests for the page on to `serve.StatusPage`."""
 
     def list_routes(self, leadership: Leadership) -> dict[str, Handler]:
-        started = {self._settings.pod_name: format_time(time.time())}
+        namespace, started_at = self._settings.namespace, format_time(time.time())
 
         @functools.cache
-        def load() -> dict[str, Handler]:
+        def load() -> StatusPage:
             from allocator.features.page.serve import StatusPage
 
-            namespace = self._settings.namespace
-            return StatusPage(
-                self._api, namespace, __version__, lambda: leadership.services, started
-            ).routes()
+            return StatusPage(self._api, namespace, __version__, lambda: leadership.services, started_at)
 
-        async def respond(path: str) -> Response:
-            response = load()[path]()
-            return response if isinstance(response, Response) else await response
-
-        return {path: functools.partial(respond, path) for path in ("/", "/page.json")}
+        return {"/": lambda: load().show(), "/page.json": lambda: load().document()}

@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from types import MappingProxyType
 from typing import Final, TypeVar
 
 import msgspec
@@ -30,7 +29,7 @@ from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.service import Service
-from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Response
+from crier.ops.http.server import REQUEST_TIMEOUT, Response
 
 T = TypeVar("T")
 
@@ -68,13 +67,10 @@ class StatusPage:
         namespace: str,
         version: str,
         services: Callable[[], Mapping[str, Service]] = dict,
-        started: Mapping[str, str] = MappingProxyType({}),
+        started_at: str = "",
     ) -> None:
-        """`services` returns the leader's Services.  A standby has none, and reads them from the API.
-
-        `started`: when this controller started, by the name of its pod.  The pod's status shows that later.
-        """
-        self._services, self._started = services, started
+        """`services` returns the leader's Services.  A standby has none, and reads them from the API."""
+        self._services, self._started_at = services, started_at
         self._seen_at: list[str] = []
         """The last times at which the page has seen a speaker announce a VIP."""
         self._api = api
@@ -94,9 +90,6 @@ class StatusPage:
         """The open connections that each node serves, as of the last count."""
         self._count_at = -math.inf
 
-    def routes(self) -> dict[str, Handler]:
-        return {"/": self.show, "/page.json": self.document}
-
     async def show(self) -> Response:
         """Return the page.  While the Kubernetes API is unavailable, the page shows the last known state.
 
@@ -108,7 +101,7 @@ class StatusPage:
         text = f"{response_or_error} The page tries again every few seconds."
         if self._overview is not None:
             text = f"{response_or_error} This is the state of {self._overview.at.replace('T', ' ')}."
-        return await _in_thread(partial(self._render, self._overview, 503, text))
+        return await _in_thread(partial(self._as_page, self._overview, text))
 
     async def document(self) -> Response:
         response_or_error = await self._respond(_as_json)
@@ -135,12 +128,9 @@ class StatusPage:
         for scope in self._request_scopes:
             scope.deadline = trio.current_time() + API_TIMEOUT
 
-    def _as_page(self, state: Overview) -> Response:
-        return self._render(state, 200, "")
-
-    def _render(self, state: Overview | None, code: int, failure: str) -> Response:
+    def _as_page(self, state: Overview | None, failure: str = "") -> Response:
         text = html.page(state, self._version, failure, self._connections)
-        return Response(code, text.encode(), "text/html; charset=utf-8", html.headers())
+        return Response(503 if failure else 200, text.encode(), "text/html; charset=utf-8", html.headers())
 
     async def _read(self, render: Callable[[Overview], Response]) -> Response:
         """Return the response that `render` creates from the state of the cluster.
@@ -204,14 +194,7 @@ class StatusPage:
             cluster = cluster.with_services(dict(self._services()) or services)
         else:
             cluster = await reader.read(OPTIONS)
-        controllers = (
-            replace(
-                each,
-                pod=replace(each.pod, changed=max(each.pod.changed, self._started.get(each.pod.name, ""))),
-            )
-            for each in cluster.controllers
-        )
-        return replace(cluster, controllers=tuple(controllers))
+        return replace(cluster, controller_started_at=self._started_at)
 
 
 async def _in_thread(work: Callable[[], T]) -> T:

@@ -6,14 +6,13 @@ time without knowledge.  The `Overview` has these from the speakers' Events, and
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from typing import Final
 
 from allocator.features.page.elements import collapsible
 from crier.diagnosis.overview import Overview
-from crier.kube.model.timestamps import parse_time
+from crier.kube.model.timestamps import format_time, parse_time
 from crier.ops.text import escape_html
 
 HOUR: Final = 3600.0
@@ -56,7 +55,7 @@ def draw(overview: Overview, colours: Mapping[str, int]) -> str:
 
     step = next((step for step in STEPS if span / step <= MAX_LABELS), STEPS[-1])
     axis = "".join(
-        f'<text x="{place(at)}%" y="14">{clock(at)[: 8 if step < 60 else 5]}</text>'
+        f'<text x="{place(at)}%" y="14">{_clock(at)[: 8 if step < 60 else 5]}</text>'
         for at in range(int(now - now % step), int(now - span), -step)
         if 10 < place(at) < 90
     )
@@ -75,7 +74,7 @@ def _bar(announcement: Announcement, place: Callable[[float], float], colours: M
     node, left = announcement.node, place(announcement.begin)
     name, colour = _GAPS.get(node) or (node, f"n{colours[node]}" if node in colours else "never")
     width = max(0.3, place(announcement.end) - left)
-    title = f"{name} from {clock(announcement.begin)} to {clock(announcement.end)} UTC"
+    title = f"{name} from {_clock(announcement.begin)} to {_clock(announcement.end)} UTC"
     return (
         f'<svg role="img" class="{colour}" x="{min(left, 99.7)}%" width="{width:.2f}%">'
         f'<title>{escape_html(title)}</title><rect width="100%" height="20" rx="4"/>'
@@ -97,7 +96,7 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
             whole_hour = Announcement(owners.get(outage.service) or UNKNOWN, now - HOUR, now)
             before = rows.get(outage.service) or [whole_hour]
             gap = Announcement(NO_NODE if outage.is_certain else UNKNOWN, begin, min(end, now))
-            rows[outage.service] = list(_cut(before, gap))
+            rows[outage.service] = _cut(before, gap)
     for service, row in rows.items():
         # No speaker confirms the last bar, so it may have ended at any time.
         if service not in owners and row[-1].node not in _GAPS:
@@ -120,22 +119,15 @@ def _read_moves(overview: Overview, now: float) -> dict[str, list[Announcement]]
     return rows
 
 
-def _cut(row: Iterable[Announcement], outage: Announcement) -> Iterable[Announcement]:
-    """Yield the announcements in the order of time, with the outage in place of what it overlaps.
+def _cut(row: Sequence[Announcement], outage: Announcement) -> list[Announcement]:
+    """Return the announcements in the order of time, with the outage in place of what it overlaps.
 
     For example, node-1 from 0 to 100 and an outage from 40 to 50 give three bars: node-1, no node, node-1.
     """
-    has_yielded_outage = False
-    for announcement in row:
-        if not has_yielded_outage and outage.begin < announcement.end:
-            if announcement.begin < outage.begin:
-                yield replace(announcement, end=outage.begin)
-            yield outage
-            has_yielded_outage = True
-        if announcement.end <= outage.begin:
-            yield announcement
-        elif announcement.end > outage.end:
-            yield replace(announcement, begin=max(announcement.begin, outage.end))
+    begin, end = outage.begin, outage.end
+    before = (replace(bar, end=min(bar.end, begin)) for bar in row if bar.begin < begin or bar.end <= begin)
+    after = (replace(bar, begin=max(bar.begin, end)) for bar in row if bar.end > end)
+    return [*before, outage, *after]
 
 
 def _parse(at: str) -> float:
@@ -146,5 +138,5 @@ def _parse(at: str) -> float:
         return 0.0
 
 
-def clock(at: float) -> str:
-    return datetime.fromtimestamp(at, UTC).strftime("%H:%M:%S")
+def _clock(at: float) -> str:
+    return format_time(at).partition("T")[2].removesuffix("Z")

@@ -78,12 +78,12 @@ def internal_errors(survey: Survey) -> Iterator[Finding]:
 
 
 def _explain_no_leader(survey: Survey) -> Finding:
-    controllers = survey.cluster.controllers
+    cluster, controllers = survey.cluster, survey.cluster.controllers
     if not controllers:
         remedy = Remedy(
             "apply Crier's manifests again (docs/install/installation.md); "
             "if the Deployment exists, see why it has no pod",
-            kubectl(survey.cluster.namespace, "describe", "deployments,replicasets"),
+            kubectl(cluster.namespace, "describe", "deployments,replicasets"),
         )
         return Finding("error", "there is no controller pod", remedy, grade="seen")
     # `waiting_for` has the pods of controllers outside the leader election, such as MetalLB's.
@@ -91,7 +91,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
     if other_controllers := sorted({pod for document in documents for pod in document.waiting_for}):
         remedy = Remedy(
             "let the rollout finish, or remove the other controller; several of Crier's need --leader-elect",
-            kubectl(survey.cluster.namespace, "describe", "pod", other_controllers[0]),
+            kubectl(cluster.namespace, "describe", "pod", other_controllers[0]),
         )
         text = f"the controller pauses until another one has ended: {', '.join(other_controllers)}"
         return Finding("error", text, remedy, grade="seen")
@@ -99,9 +99,8 @@ def _explain_no_leader(survey: Survey) -> Finding:
     next_step = survey.advise_reading_log(first.pod.name)
     nodes = make_subjects("Node", *(each.pod.node for each in controllers))
     causes: tuple[str, ...]
-    is_new = any(
-        is_recent(each.pod.changed, survey.cluster.read_at) and each.pod.ready for each in controllers
-    )
+    ready_at = (each.pod.changed for each in controllers if each.pod.ready)
+    is_new = any(is_recent(at, cluster.read_at) for at in (cluster.controller_started_at, *ready_at))
     if first.document and not is_new:
         causes = "another one has just ended", API_BLOCKED, "it may not write its Lease", SLOW_WEBHOOK
         return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
@@ -114,11 +113,11 @@ def _explain_no_leader(survey: Survey) -> Finding:
             symptom=Symptom.NODE_SILENT,
             suspects=nodes,
         )
-    causes = list_causes(first.pod, first.error, is_direct=survey.cluster.is_read_directly)
-    if (speaker := survey.cluster.speaker_reports.get(first.pod.node)) and speaker.may_not_forward:
+    causes = list_causes(first.pod, first.error, is_direct=cluster.is_read_directly)
+    if (speaker := cluster.speaker_reports.get(first.pod.node)) and speaker.may_not_forward:
         causes = (f"its node {first.pod.node} forwards nothing, since clients fail there, too", *causes)
     # If no speaker responds either, the controller may work, and the API server just cannot reach the pods.
-    severity: Severity = "error" if survey.cluster.speaker_reports else "warning"
+    severity: Severity = "error" if cluster.speaker_reports else "warning"
     return Finding(
         severity,
         f"the controller did not answer: {first.error}",

@@ -18,6 +18,7 @@ from contextlib import suppress
 from dataclasses import replace
 from html.parser import HTMLParser
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -44,7 +45,7 @@ from crier.kube.model.service import Service
 from crier.kube.model.timestamps import format_time
 from crier.ops.http.server import REQUEST_TIMEOUT
 from tests.allocator.features.page.builders import overview_with_a_move
-from tests.crier_cli.builders import NODES, change_documents, change_vips, cluster, pod
+from tests.crier_cli.builders import AT, NODES, change_documents, change_vips, cluster, pod
 from tests.speaker.controlplane.builders import service
 from tests.speaker.controlplane.lab import open_cluster
 
@@ -439,6 +440,30 @@ async def test_a_dead_node_does_not_slow_the_page(monkeypatch, autojump_clock) -
         await page.show()
         waits.append(trio.current_time() - began)
     assert waits == pytest.approx([3.0, 0.7])  # on the virtual clock; the first reading finds the dead node
+
+
+async def show_in_turn(page: StatusPage, monkeypatch, *states: ClusterState) -> str:
+    """Let the page read these states, one after the other.  Return its last HTML."""
+    monkeypatch.setattr(ClusterReader, "read", AsyncMock(side_effect=states))
+    for _ in states:
+        page._valid_until = -math.inf  # as after some seconds
+        response = await page.show()
+    return response.body.decode()
+
+
+async def test_a_total_outage_is_in_the_title_and_a_gap_since_the_last_reading(monkeypatch) -> None:
+    page = StatusPage(Api.__new__(Api), "metallb-system", "1")
+    text = await show_in_turn(page, monkeypatch, replace(cluster(), read_at=AT - 30), cluster(silent=NODES))
+    assert "<title>no speaker answers – Crier</title>" in text
+    begin, end = (format_time(at)[11:19] for at in (AT - 30, AT))
+    assert f"<title>unknown from {begin} to {end} UTC</title>" in text
+
+
+@pytest.mark.parametrize(("age", "is_starting"), [(1, True), (60, False)])
+async def test_the_page_knows_of_its_own_start_before_the_pod_shows_it(age, is_starting, monkeypatch) -> None:
+    state = replace(cluster(), controllers=(Controller(pod("c", "controller"), error="connection refused"),))
+    page = StatusPage(Api.__new__(Api), "metallb-system", "1", started_at=format_time(AT - age))
+    assert ("the controller is starting" in await show_in_turn(page, monkeypatch, state)) == is_starting
 
 
 async def test_a_new_service_does_not_inherit_the_events_of_a_deleted_one_with_its_name() -> None:
