@@ -20,7 +20,7 @@ from crier.kube import resources
 from crier_cli.common import streams
 from crier_cli.common.dispatch import find_parser, split_subcommand
 from crier_cli.common.exit_status import Exit
-from crier_cli.common.flags import subcommand_parser, usual_namespace
+from crier_cli.common.flags import NamespaceAction, subcommand_parser, usual_namespace
 from crier_cli.common.parsers import make_parser
 from crier_cli.main import verbs
 
@@ -60,6 +60,7 @@ def complete_line() -> None:
 
 def offer(flags: argparse.ArgumentParser) -> None:
     """Print the choices that this parser has for the word at the cursor, and exit."""
+    argcomplete.safe_actions.add(NamespaceAction)  # otherwise it would ignore -n
     argcomplete.autocomplete(flags, always_complete_options=False, default_completer=_choices)  # type: ignore[arg-type]
 
 

@@ -53,10 +53,10 @@ class _Format(argparse.Action):
             options.all = True  # `status`, `why` and `simulate` then print all details
 
 
-class _Namespace(argparse.Action):
+class NamespaceAction(argparse.Action):
     """Handles -n.  `options.given_namespace` keeps the value, because `options.namespace` has a default."""
 
-    def __call__(self, _: Any, options: argparse.Namespace, value: Any, __: Any = None) -> None:
+    def __call__(self, _: Any, options: argparse.Namespace, value: Any, option_string: Any = None) -> None:  # noqa: ARG002
         options.namespace = options.given_namespace = value
 
 
@@ -82,7 +82,7 @@ def add_basic_flags(flags: Parser) -> None:
         "-n",
         "--namespace",
         default=usual_namespace(),
-        action=_Namespace,
+        action=NamespaceAction,
         metavar="NAMESPACE",
         help=f"where Crier runs; default: METALLB_NAMESPACE, then {DEFAULT_NAMESPACE}. "
         "For why, events and check --cluster also that of the Service",
