@@ -129,7 +129,7 @@ class Processes:
         if namespace is not None:
             command = ["nsenter", f"--net={netns.path(namespace)}", "--", *command]
         # The lab must not see the caller's proxy, kubeconfig or METALLB_* variables.
-        clean = {"PATH": f"{BIN}:{_SYSTEM_PATH}", "HOME": "/nonexistent", "PYTHONUNBUFFERED": "1"}
+        clean = {"PATH": f"{BIN}:{_SYSTEM_PATH}", "HOME": str(self._run.directory), "PYTHONUNBUFFERED": "1"}
         clean.update((key, value) for key, value in os.environ.items() if key in _INHERITED)
         log = self.logs / f"{name}.log"
         with log.open("ab") as output:
