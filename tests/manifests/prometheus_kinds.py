@@ -34,11 +34,13 @@ MONITOR = {
     "namespaceSelector": fields(matchNames=list_of(TEXT)),
     "selector": fields(matchLabels=LABELS),
 }
-RULE = {"alert": TEXT, "annotations": LABELS, "expr": TEXT, "for": DURATION, "labels": LABELS}
+RULE = {"alert": TEXT, "record": TEXT, "annotations": LABELS, "expr": TEXT, "for": DURATION, "labels": LABELS}
 SPECS = {
     "PodMonitor": fields(**MONITOR, podMetricsEndpoints=list_of(fields(**ENDPOINT))),
     "ServiceMonitor": fields(**MONITOR, endpoints=list_of(fields(**ENDPOINT, bearerTokenFile=TEXT))),
-    "PrometheusRule": fields(groups=list_of(fields(name=TEXT, rules=list_of(fields(**RULE))))),
+    "PrometheusRule": fields(
+        groups=list_of(fields(name=TEXT, interval=DURATION, rules=list_of(fields(**RULE))))
+    ),
 }
 
 
