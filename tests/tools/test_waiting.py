@@ -31,7 +31,7 @@ async def test_the_last_failure_is_shown(autojump_clock: trio.abc.Clock) -> None
 
 
 async def test_a_pause_during_an_attempt_does_not_end_the_wait(autojump_clock: trio.abc.Clock) -> None:
-    answers = iter([False, True])
+    answers = iter([False, False, True])
 
     async def look() -> bool:
         answer = next(answers)

@@ -25,6 +25,8 @@ T = TypeVar("T")
 
 PATIENCE: Final = 60.0
 """Seconds until a test gives up.  Most waits take milliseconds, but a busy machine can pause for long."""
+_LONGEST_STEP: Final = 15.0
+"""Seconds of patience that one attempt can use up.  A virtual machine can be suspended for a minute."""
 _FIRST_PAUSE: Final = 0.002
 LONGEST_PAUSE = 0.05
 
@@ -35,7 +37,8 @@ class Attempts:
     def __init__(self, patience: float, tolerated: tuple[type[BaseException], ...]) -> None:
         self._patience = patience
         self._tolerated = (AssertionError, *tolerated)
-        self._deadline: float | None = None
+        self._waited = 0.0
+        self._began_at: float | None = None
         self._pause = 0.0
         self._is_last = False
         self._passed: bool | None = False
@@ -78,10 +81,11 @@ class Attempts:
         return self._passed
 
     def _begin(self, now: float) -> Self:
-        if self._deadline is None:
-            self._deadline = now + self._patience
+        if self._began_at is not None:
+            self._waited += min(now - self._began_at, _LONGEST_STEP)
+        self._began_at = now
         # Only an attempt that begins after the deadline may fail: the machine can pause during an attempt.
-        self._is_last = now >= self._deadline
+        self._is_last = self._waited >= self._patience
         self._pause = min(max(2 * self._pause, _FIRST_PAUSE), LONGEST_PAUSE)
         self._passed = None
         return self
