@@ -331,8 +331,8 @@ class ControlPlane:
     def _store_state(self, message: _StateReport) -> None:
         """Store a report, log a changed connectivity, and plan again if the kind of election has changed.
 
-        Normally the controller chooses each VIP's node.  While a speaker of MetalLB or of an old Crier runs,
-        all speakers use MetalLB's hash instead.
+        Normally the controller chooses each VIP's node.  While one speaker is MetalLB's, or has
+        `--metallb-election`, all use MetalLB's hash instead.
         """
         had_metallb_election = self.planner.has_metallb_election
         # `side`: whether this speaker reaches a majority of the speakers, half, a minority, few or none.

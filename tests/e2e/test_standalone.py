@@ -329,7 +329,7 @@ async def test_a_standby_that_starts_touches_nothing_and_says_why_its_check_fail
 
 
 async def test_a_rolling_update_and_the_way_back_keep_one_owner(tmp_path: Path) -> None:
-    earlier = releases.programs("bb3150cd", tmp_path).speaker
+    earlier = releases.programs(releases.RELEASES[-1], tmp_path).speaker
     async with machines() as lab:
         for node in NODES:
             lab.speakers.start(node, CHECK, program=earlier)

@@ -241,7 +241,6 @@ class ProgramManager:
 
     async def run(self) -> None:
         """Run until cancelled, or until persistence is turned off.  The program outlives this process."""
-        await trio.to_thread.run_sync(leftovers.remove_tables)
         await self._wait_until(lambda: self._has_interface)
         if (program := self.program) is None:
             return

@@ -195,9 +195,9 @@ def test_one_target_for_each_pool_and_address_family() -> None:
 
 def test_other_lines_in_the_log_explain_why_there_is_no_report() -> None:
     line = '{"vips":{"10.20.30.1":{"queries":3}}}'
-    reports, other = parse_log(f"Traceback\nNo module named crier.cli._verify\n{line}\n")
+    reports, other = parse_log(f"Traceback\nNo module named crier_cli.verify\n{line}\n")
     assert reports == (Report({ADDRESS: VipReport(queries=3)}),)
-    assert other == "No module named crier.cli._verify"
+    assert other == "No module named crier_cli.verify"
 
 
 @pytest.mark.system

@@ -35,7 +35,7 @@ async def cluster(virtual_clock, monkeypatch):
     monkeypatch.setattr(symmetric_routing, "Worker", lambda *_: worker)
     monkeypatch.setattr(egress, "KernelTable", MagicMock())
     monkeypatch.setattr(egress, "describe_lan_addresses", lambda _: "")
-    monkeypatch.setattr(leftovers, "remove_tables", MagicMock())
+    monkeypatch.setattr(leftovers, "remove_egress_table", MagicMock())
     monkeypatch.setattr(cleanup.flows, "delete_all", MagicMock())
     async with open_cluster() as opened:
         await opened.make_service("web", VIP)

@@ -35,7 +35,6 @@ from speaker.features.handovers.former_owner import FormerOwner
 from speaker.features.handovers.reporter import HandoverReporter
 from speaker.features.node_entries import feature as node_entries
 from speaker.features.persistence.feature import ConnectionPersistence
-from speaker.features.persistence.kernel import leftovers
 from speaker.features.persistence.kernel.layout import Signal
 from speaker.features.persistence.manager import ProgramManager
 from speaker.features.pod_failover.feature import PodFailover
@@ -116,6 +115,8 @@ async def test_the_hooks_of_connection_persistence_are_called(cluster, monkeypat
 
     hooks = HookRecorder(monkeypatch, ConnectionPersistence)
     hooks.watch(ProgramManager, "set_plan", "set_scope", "update", "retest_peer")
+    run, runs = ProgramManager.run, []
+    monkeypatch.setattr(ProgramManager, "run", lambda self: runs.append(self) or run(self))
     monkeypatch.setattr(ProgramManager, "count_connections", count_connections)
     async with after_each_input(cluster, "--balance") as speaker:
         balancer = speaker.find_feature(ConnectionPersistence).manager.balancer
@@ -128,7 +129,7 @@ async def test_the_hooks_of_connection_persistence_are_called(cluster, monkeypat
         assert not speaker.find_feature(ConnectionPersistence).find_persistent_peers(), "it has no program"
         assert status["vips"][0]["shares"] == {"iris1": 0.25, "iris2": 0.75}
         assert b"\ncrier_keep_enabled 1\n" in (await speaker.fetch("/metrics"))[1]
-        await until(lambda: leftovers.remove_tables.called)  # shows that the feature's task runs
+        await until(lambda: runs)
     hooks.check(
         handle_plan=[ProgramManager.set_plan, ProgramManager.set_scope],
         handle_members=[ProgramManager.update],

@@ -1,7 +1,7 @@
 """Removes the BPF programs, bpffs pins and nftables tables that earlier speakers have left in the kernel.
 
-Apart from `_TABLES`, it touches only those of one *installation* of Crier: one namespace and
-loadBalancerClass.  The functions block, so call them in a thread.
+It touches only those of one *installation* of Crier: one namespace and loadBalancerClass.  The functions
+block, so call them in a thread.
 
 The BPF program of connection persistence and the nftables table of egress SNAT outlive the speaker, so that
 traffic flows during a restart.  The *state file* on the node lists the programs' IDs and their interfaces.
@@ -13,27 +13,22 @@ import socket
 from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 from contextlib import closing, suppress
-from typing import Final
 
 from crier.net.ebpf.hooks import ClassicTc, Direction, Tcx
-from crier.net.nftables.ruleset import NFPROTO_INET, NFPROTO_NETDEV
+from crier.net.nftables.ruleset import NFPROTO_INET
 from crier.net.nftables.table import KernelTable
 from speaker.features.persistence.kernel import pins, state_file
 from speaker.installation import Installation
 
-_TABLES: Final = ((NFPROTO_NETDEV, "crier"), (NFPROTO_INET, "crier"), (NFPROTO_NETDEV, "crier-balance"))
-"""The family and the name of each nftables table that implemented persistence before the BPF program."""
-
-
-def remove_tables(tables: Iterable[tuple[int, str]] = _TABLES) -> None:
-    for family, name in tables:
-        # The speaker may lack the capability NET_ADMIN.
-        with suppress(OSError), closing(KernelTable(name, family)) as table:
-            table.remove()
-
 
 def remove_egress_table(installation: Installation) -> None:
-    remove_tables([(NFPROTO_INET, installation.egress_table)])
+    _remove_table(installation.egress_table)
+
+
+def _remove_table(name: str) -> None:
+    # The speaker may lack the capability NET_ADMIN.
+    with suppress(OSError), closing(KernelTable(name, NFPROTO_INET)) as table:
+        table.remove()
 
 
 def remove_programs(installation: Installation, interfaces: Iterable[int], *, keep: AbstractSet[int]) -> None:
@@ -60,7 +55,7 @@ def remove_all(installation: Installation) -> None:
     for interface in had_filter:
         with suppress(OSError):
             ClassicTc(interface, Direction.INGRESS).remove_unused_qdisc()
-    remove_tables([*_TABLES, (NFPROTO_INET, installation.dead_nodes_table)])
+    _remove_table(installation.dead_nodes_table)
     remove_egress_table(installation)
     pins.remove(installation.pin_dir)
     with suppress(OSError):

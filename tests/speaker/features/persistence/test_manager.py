@@ -84,7 +84,6 @@ pytestmark = pytest.mark.root
 WAITING = ConnectionRules(ready=False, keeps=False, spreads=False)
 READY = ConnectionRules(ready=True, keeps=True, spreads=False)
 WITHOUT_KEEPING = ConnectionRules(ready=True, keeps=False, spreads=False)
-OLD_TABLES = "add table netdev crier; add table inet crier; add table netdev crier-balance"
 
 
 def make_plan(protocol="TCP"):
@@ -344,14 +343,6 @@ async def test_a_new_control_plane_goes_on_with_the_program_also_without_the_api
 
 
 @on_node_a
-async def test_the_nftables_of_earlier_releases_go_and_no_others(node, cluster):
-    netns.nft(node.station.namespace, f"{OLD_TABLES}; add table inet firewall")
-    async with node.speaker() as speaker:
-        await speaker.take_over()
-        assert node.station.run("nft", "list", "tables") == "table inet firewall\n"
-
-
-@on_node_a
 async def test_at_rest_only_three_maps_are_written(node, cluster):
     """The program stops working if its `lease` is not renewed.  `tests` has the numbers of test frames."""
     async with node.speaker() as speaker:
@@ -505,8 +496,7 @@ async def test_a_program_that_is_turned_off_stays_while_connections_need_it(node
 
 
 @on_node_a
-async def test_without_a_program_nothing_waits_and_old_tables_go(node, cluster):
-    netns.nft(node.station.namespace, OLD_TABLES)
+async def test_without_a_program_nothing_waits(node, cluster):
     node.monkeypatch.setenv(loader.VARIABLE, json.dumps("libbpf.so.1 is missing"))
     async with node.control_plane() as speaker:
         await trio.sleep(0.1)
@@ -515,7 +505,6 @@ async def test_without_a_program_nothing_waits_and_old_tables_go(node, cluster):
             [],
             "libbpf.so.1 is missing",
         )
-        assert node.station.run("nft", "list", "tables") == ""
 
 
 @on_node_a

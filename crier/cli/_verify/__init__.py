@@ -1,1 +1,0 @@
-"""Forwards to `crier_cli.verify`."""
