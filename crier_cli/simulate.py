@@ -35,7 +35,7 @@ from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Styled, Table
 from crier_cli.common.parsers import make_parser
 
-Outcome: TypeAlias = Literal["stays", "moves", "lost", "none"]
+VipOutcome: TypeAlias = Literal["stays", "moves", "lost", "none"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Shift:
     """The owner in layer 2 now; "" if there is none."""
     after: str
     """The owner in layer 2 afterwards; "" if there is none."""
-    outcome: Outcome
+    outcome: VipOutcome
     """`lost`: clients lose the address.  `none`: no node announces it, before or after."""
     why: str
     """The reason if there is no owner afterwards, if it cannot serve the address, or if the address stays on
@@ -137,7 +137,7 @@ def _predict_removal(
     old_owner, choice = before.owner(decision), after.choose_owner(new_decision)
     new_owner, reason = (choice.node, choice.reason) if choice else ("", "")
     bgp_after = tuple(name for name in bgp_nodes if name != node)
-    outcome: Outcome = "none"
+    outcome: VipOutcome = "none"
     is_drain = after.view.nodes.get(node) != before.view.nodes.get(node)  # a failure leaves the Node as it is
     to_drain = node if is_drain else ""
     # A Service that only BGP announces needs no owner.
@@ -167,7 +167,7 @@ def _predict_cordon(
     owner, reason = (choice.node, choice.reason) if choice else ("", "")
     is_avoided = _do_routers_avoid(after, key, node, bgp_nodes)
     bgp_after = tuple(name for name in bgp_nodes if name != node or not is_avoided)
-    outcome: Outcome = "none"
+    outcome: VipOutcome = "none"
     if owner:
         outcome = "stays"
     elif bgp_nodes:
@@ -255,7 +255,7 @@ def _find_later_move(
     return _LaterMove(due.target, due.why_not) if due else _LaterMove(why_not="its pods need this node")
 
 
-def _compare(before: Sequence[str], after: Sequence[str]) -> Outcome:
+def _compare(before: Sequence[str], after: Sequence[str]) -> VipOutcome:
     if not after:
         return "lost"
     return "stays" if after == before else "moves"

@@ -5,8 +5,8 @@ its `Grade` (how sure the cause is).  The other scales sum up one VIP, one port 
 
   the speakers' reports about a VIP    ->  its Health  ->  the Severity of the finding about it
   the Severity of a finding            ->  its State or StatusSeverity in the output
-  the Severity of a failed test        ->  the Outcome of the tested port
-  all Severities and Outcomes          ->  the Verdict of `crier why` about the Service
+  the Severity of a failed test        ->  the PortOutcome of the tested port
+  all Severities and PortOutcomes      ->  the Verdict of `crier why` about the Service
 
 For example, no host replies to ARP for 192.0.2.10.  Its health is `unanswered`, so the finding about it is an
 `error`, which `crier doctor` prints as `fail`.  The grade is `possible`, because nobody has seen why.  The
@@ -90,13 +90,13 @@ SEVERITY_OF_HEALTH: Final[Mapping[Health, Severity]] = {
 }
 """The severity of the finding that says why a VIP has this health."""
 
-Outcome: TypeAlias = Literal["ok", "partial", "fail", "inconclusive", ""]
+PortOutcome: TypeAlias = Literal["ok", "partial", "fail", "inconclusive", ""]
 """The result of the test connections from one place to one port; "" if there were none.
 
 With `partial`, only some connections have worked.  An `inconclusive` test has failed, but a client need not,
 for example because a NetworkPolicy blocks the test's sender.
 """
-OUTCOME_OF_SEVERITY: Final[Mapping[Severity, Outcome]] = {
+OUTCOME_OF_SEVERITY: Final[Mapping[Severity, PortOutcome]] = {
     "error": "fail",
     "warning": "partial",
     "skipped": "inconclusive",

@@ -34,7 +34,7 @@ from crier.election.moves import (
 )
 from crier.election.owner import find_only_node
 from crier.election.ranking import ClusterFacts, Doubt
-from crier.election.sessions import has_sessions
+from crier.election.sessions import find_sessions
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
 
@@ -129,7 +129,7 @@ def _list_movable_groups(
         of_addresses = frozenset(eligibility[address] for address in group.addresses)
         best, undoubted = find_nodes(of_addresses, owner, cluster.list_vip_doubts(group.addresses))
         members = [GroupMember(cluster.services[key], slices.get(key, ()), best) for key in group.services]
-        must_stay = any(each.service.is_pinned_by_user or has_sessions(each.service) for each in members)
+        must_stay = any(each.service.is_pinned_by_user or find_sessions(each.service) for each in members)
         if owner in best and not must_stay:  # the speakers move it off any other node
             pod_node = find_only_node(find_ready_nodes(each for member in members for each in member.slices))
             targets = keep_suitable_nodes(undoubted, members, cluster.read_at)

@@ -27,7 +27,7 @@ from typing import NamedTuple
 from crier.election.candidates import ServiceOptions, find_nodes_allowed_by_endpoints
 from crier.election.move_causes import MoveCause
 from crier.election.ranking import ClusterFacts, Doubt, RankedNode, Reason, VipFacts, rank_nodes
-from crier.election.sessions import has_affinity, has_sessions
+from crier.election.sessions import Sessions, find_sessions
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
@@ -88,7 +88,7 @@ def should_routers_avoid_node(
     needs_own_pod = find_nodes_allowed_by_endpoints(service, slices) is not None
     if needs_own_pod and pod_counts and node not in pod_counts:
         return True  # its pods are terminating
-    if node not in cordoned or has_sessions(service):
+    if node not in cordoned or find_sessions(service):
         return False
     is_local = needs_own_pod or (service.prefers_same_node and node in pod_counts)
     return node in find_nodes_to_avoid(pod_counts, cordoned, is_local=is_local)
@@ -196,9 +196,9 @@ def find_move(
     # Sessions hold a VIP only while their pods stay.  Without a local pod, the owner loses the VIP anyway.
     can_stay = owner in ready_nodes or not local_members
     staying = (member.service for member in group if can_stay and not member.is_evicted)
-    holding = list(filter(has_sessions, staying))
-    move = Move(reason, frozenset(), ready_nodes, needs_idle_vip=any(each.range_ports for each in holding))
-    if not is_forced and any(map(has_affinity, holding)):
+    sessions = {kind for service in staying for kind in find_sessions(service)}
+    move = Move(reason, frozenset(), ready_nodes, needs_idle_vip=Sessions.PORT_RANGE in sessions)
+    if not is_forced and Sessions.AFFINITY in sessions:
         return move._replace(is_held_by_affinity=True)
     return _add_targets(move, owner, group, nodes, now)
 

@@ -35,7 +35,7 @@ from crier.diagnosis.checks.return_path import find_asymmetry
 from crier.diagnosis.checks.vip.clients import describe_counts, explain_failing_clients
 from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.observer import find_skip_reason, read_clients
-from crier.diagnosis.scales import OUTCOME_OF_SEVERITY, Outcome
+from crier.diagnosis.scales import OUTCOME_OF_SEVERITY, PortOutcome
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
@@ -161,7 +161,7 @@ class ClientPath:
 
     def _judge_own_tests(self) -> None:
         """Enter the connections that the serving nodes have made to the VIP, and the failed ones to pods."""
-        outcomes = defaultdict[tuple[str, int], list[Outcome]](list)
+        outcomes = defaultdict[tuple[str, int], list[PortOutcome]](list)
         for speaker in self._cluster.speakers:
             for test in speaker.why.connections if speaker.why else ():
                 if not self._counts_for_vip(test):
@@ -197,7 +197,7 @@ class ClientPath:
                 unproven = {ROUTED} if is_asymmetric and each.protocol == "UDP" else set()
                 yield node, msgspec.structs.replace(each, served=tuple({*each.served} - unproven))
 
-    def _enter_clients(self, clients: PortClients, outcome: Outcome) -> None:
+    def _enter_clients(self, clients: PortClients, outcome: PortOutcome) -> None:
         row = self._get_row(clients.protocol, clients.port)
         self._rows[clients.protocol, clients.port] = replace(row, clients=combine((row.clients, outcome)))
 
@@ -244,7 +244,7 @@ class ClientPath:
                     results[result.node, result.port][sender] = result
         working: dict[tuple[str, int], ResultsBySender] = {}
         failures: list[tuple[int, Finding]] = []
-        outcomes = defaultdict[int, list[Outcome]](list)
+        outcomes = defaultdict[int, list[PortOutcome]](list)
         for (node, port), by_sender in sorted(results.items()):
             if _has_successful_sender(by_sender):
                 working[node, port] = by_sender
@@ -325,7 +325,7 @@ def _describe_replies(replies: Sequence[PortClients]) -> Iterator[Finding]:
         yield step_finding(StepName.REPLIES, "ok", text)
 
 
-def _read_outcome(failure: Finding) -> Outcome:
+def _read_outcome(failure: Finding) -> PortOutcome:
     """Return the outcome of a port, from the step that explains its failed connections.
 
     The step has the name `CLIENT` if the test has stood for a real client.  It is named `HERE` or `LAN` if

@@ -1,6 +1,6 @@
 """Defines the table of ports, from which `crier why` derives its verdict.  Does no I/O.
 
-A row is one port of one address of the Service, such as TCP 80 of 192.0.2.10.  It has the `Outcome` of the
+A row is one port of one address of the Service, such as TCP 80 of 192.0.2.10.  It has the outcomes of the
 tests from four places: `ok`, `fail`, `partial` if only some connections have worked, `inconclusive` after a
 failure that a client need not have, or "" without a test.  Only two of the places can prove that the port
 works: this machine, on which `crier` runs, and the Service's real clients.  The tests of nodes bypass the
@@ -15,7 +15,7 @@ from enum import Enum, auto
 from typing import Final, Literal
 
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.scales import Outcome
+from crier.diagnosis.scales import PortOutcome
 from crier.ops.text import format_ranges
 from crier_cli.common.output import Table
 from crier_cli.common.tables import colour_state
@@ -54,13 +54,13 @@ class PortRow:
     """`TCP`, `UDP` or `SCTP`."""
     port: int
     """The Service's port."""
-    this_machine: Outcome = ""
+    this_machine: PortOutcome = ""
     """The connections of the machine on which `crier` runs."""
-    clients: Outcome = ""
+    clients: PortOutcome = ""
     """The recent attempts of real clients, as the serving nodes count them."""
-    other_nodes: Outcome = ""
+    other_nodes: PortOutcome = ""
     """The SYNs of other nodes, over the LAN."""
-    serving_nodes: Outcome = ""
+    serving_nodes: PortOutcome = ""
     """The own connections of the nodes that get the packets."""
     range_state: Literal["idle", "closed", ""] = ""
     """For a port of a range: `idle` if it needs no proof, or else `closed` if it has refused a test."""
@@ -83,7 +83,7 @@ class PortRow:
         return self.clients in SUCCESSES and not is_contradicted
 
 
-def combine(outcomes: Iterable[Outcome]) -> Outcome:
+def combine(outcomes: Iterable[PortOutcome]) -> PortOutcome:
     """Return the outcome of one port that was tested on several nodes."""
     distinct = set(outcomes) - {""}
     conclusive = distinct - {"inconclusive"}

@@ -41,7 +41,7 @@ class FaultRule:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class RequestFaults:
     """The faults that the server causes for one request: a delay, an error, or none."""
 
     latency: float = 0.0
@@ -82,7 +82,7 @@ class Faults:
         if outage:
             self.on_outage()
 
-    def judge(self, verb: str, resource: str, name: str) -> Outcome:
+    def judge(self, verb: str, resource: str, name: str) -> RequestFaults:
         """Count a request, and return the faults that the server must cause for it."""
         label = f"{verb} {resource}"
         self.counted[label] = self.counted.get(label, 0) + 1
@@ -95,9 +95,9 @@ class Faults:
                 continue
             self._hits[index] += 1
             if rule.status is None:
-                return Outcome(latency=rule.latency)
-            return Outcome(rule.latency, _error(rule, resource, name), applied=rule.applied)
-        return Outcome()
+                return RequestFaults(latency=rule.latency)
+            return RequestFaults(rule.latency, _error(rule, resource, name), applied=rule.applied)
+        return RequestFaults()
 
 
 def _error(rule: FaultRule, resource: str, name: str) -> RefusedRequest:

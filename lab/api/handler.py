@@ -31,7 +31,7 @@ from lab.api.calls import (
     parse_write,
 )
 from lab.api.errors import RefusedRequest, bad_request, method_not_allowed, no_such_path
-from lab.api.faults import Faults, Outcome
+from lab.api.faults import Faults, RequestFaults
 from lab.api.kinds import Kinds
 from lab.api.lists import Pages
 from lab.api.registry import ObjectRegistry
@@ -74,9 +74,9 @@ AnyResponse = ApiResponse | WatchResponse | podproxy.PodRequest
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A decoded request: `outcome` has the faults to inject, and `run` carries the request out."""
+    """A decoded request: `faults` has the faults to inject, and `run` carries the request out."""
 
-    outcome: Outcome
+    faults: RequestFaults
     run: Callable[[float], AnyResponse]
     """Function that carries the request out at a Unix time.  It returns an error as a response."""
 
@@ -115,9 +115,9 @@ class Handler:
             call = self._parse(request)
         except RefusedRequest as error:
             response = refusal(error)
-            return Plan(Outcome(), lambda _: response)
-        outcome = self._faults.judge(call.verb, call.resource, call.name)
-        return Plan(outcome, lambda now: self._run(call, now))
+            return Plan(RequestFaults(), lambda _: response)
+        faults = self._faults.judge(call.verb, call.resource, call.name)
+        return Plan(faults, lambda now: self._run(call, now))
 
     def _parse(self, request: ApiRequest) -> Call:
         try:

@@ -119,13 +119,13 @@ class HttpServer:
         plan = self._handler.plan(request)
         if self._faults.outage:
             connection.reset()
-        outcome = plan.outcome
-        if outcome.latency:
-            await trio.sleep(outcome.latency)
-        if outcome.error is not None:
-            if outcome.applied and request.method != "GET":
+        faults = plan.faults
+        if faults.latency:
+            await trio.sleep(faults.latency)
+        if faults.error is not None:
+            if faults.applied and request.method != "GET":
                 plan.run(self._clock())
-            await connection.send(refusal(outcome.error), head_only=request.method == "HEAD")
+            await connection.send(refusal(faults.error), head_only=request.method == "HEAD")
             return connection.reusable()
         response = plan.run(self._clock())
         if isinstance(response, PodRequest):

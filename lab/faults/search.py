@@ -36,7 +36,7 @@ from lab.errors import LabError
 from lab.faults.stage import Stage
 from lab.faults.tools import Tools
 from lab.faults.verdicts import (
-    Outcome,
+    OutboundResult,
     Served,
     check_harmless_inbound,
     check_idle,
@@ -229,7 +229,7 @@ class Search:
         """Make connections in both directions, run `crier why` for both Services, and compare the results."""
         stage, client = self._stage, self._cluster.lan.client.netns
         outside = self._cluster.run.netns("outside")
-        outcomes: list[Outcome] = []
+        outcomes: list[OutboundResult] = []
         traffic_ends = time.monotonic() + TRAFFIC_TIME
         while topology.workload.startswith("calls") and time.monotonic() < traffic_ends:
             outcomes = self._call_servers(topology, pods, stage.addresses(mail)[0])
@@ -255,7 +255,7 @@ class Search:
             found += check_warnings(self._tools.run_json(client, "doctor"), ignored=("egress", "endpoints"))
         return Result(found, [inbound["conclusion"], outbound["conclusion"]])
 
-    def _call_servers(self, topology: Topology, pods: Sequence[Pod], vip: str) -> list[Outcome]:
+    def _call_servers(self, topology: Topology, pods: Sequence[Pod], vip: str) -> list[OutboundResult]:
         """Connect from each pod to each server, and return which source address each server has seen."""
         lans = [lan for lan in range(1, topology.lans + 1) if lan not in topology.exempt_lans]
         servers = SERVER[0], NARROW_SERVER[0], *map(server_of, lans)
@@ -269,7 +269,7 @@ class Search:
                     calls.enter_context(Call(pod, sink, "UDP")).send()
             replies = ask(expected, CALL_TIMEOUT)
         return [
-            Outcome(call.pod.node, call.server, source, replies[call].address)
+            OutboundResult(call.pod.node, call.server, source, replies[call].address)
             for call, source in expected.items()
         ]
 

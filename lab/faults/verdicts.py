@@ -29,7 +29,7 @@ class Served(NamedTuple):
     routed: frozenset[str]
 
 
-class Outcome(NamedTuple):
+class OutboundResult(NamedTuple):
     """The result of a pod's new connection."""
 
     node: str
@@ -116,7 +116,7 @@ def check_warnings(doctor: Object, ignored: Collection[str] = ()) -> Iterator[st
             yield f"it works as documented, but {each['name']} warns: {each['text']}"
 
 
-def check_outbound(why: Object, outcomes: Collection[Outcome]) -> Iterator[str]:
+def check_outbound(why: Object, outcomes: Collection[OutboundResult]) -> Iterator[str]:
     """Check the egress step of `crier why` against the connections that the pods have repeated for
     a while.
     """

@@ -44,7 +44,7 @@ def add_candidates(
         untried=vip.untried,
         only_pod_node=vip.only_pod_node,
         doubts=vip.doubts,
-        has_sessions=vip.has_sessions,
+        has_client_sessions=vip.has_client_sessions,
         placed_on=placed_on if is_in_force and placed_on != candidates[0] else "",
     )
 

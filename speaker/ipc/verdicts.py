@@ -14,12 +14,12 @@ import msgspec
 MAX_LIFETIME: Final = 600
 """Seconds after which any verdict has expired."""
 FAILS_TESTS: Final = "test SYNs failed through it, but not through another node"
-"""The text for the outcome `FAILS`."""
+"""The text for the kind `FAILS`."""
 
 _Text = Annotated[str, msgspec.Meta(max_length=253)]
 
 
-class Outcome(IntEnum):
+class VerdictKind(IntEnum):
     """What a verdict says about the node.  The numbers are a part of the gossip protocol."""
 
     FAILS = 1
@@ -40,7 +40,7 @@ class NodeVerdict(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     address: _Text
     node: _Text
-    outcome: Outcome
+    kind: VerdictKind
     author: _Text
     lifetime: Annotated[int, msgspec.Meta(ge=0, le=MAX_LIFETIME)]
     """Seconds for which it counts, unless its author repeats it."""

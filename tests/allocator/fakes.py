@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from allocator.features.webhook import certificate_manager, certificates
-from allocator.features.webhook.certificates_io import Outcome
+from allocator.features.webhook.certificates_io import Renewal
 from crier.kube.access import Access
 from crier.kube.errors import unavailable
 from crier.kube.model.service import Service
@@ -73,6 +73,6 @@ class CertificateProgram:
         self.runs = 0
         monkeypatch.setattr(certificate_manager, "_run_certificate_program", self._run)
 
-    async def _run(self, names: Sequence[str], data: Mapping[str, bytes]) -> Outcome:
+    async def _run(self, names: Sequence[str], data: Mapping[str, bytes]) -> Renewal:
         self.runs += 1
-        return Outcome(*certificates.renew(data, names, datetime.fromtimestamp(unix_time(), UTC)))
+        return Renewal(*certificates.renew(data, names, datetime.fromtimestamp(unix_time(), UTC)))

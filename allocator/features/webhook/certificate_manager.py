@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 import trio
 
-from allocator.features.webhook.certificates_io import CA, CERTIFICATE, KEY, Outcome, Task
+from allocator.features.webhook.certificates_io import CA, CERTIFICATE, KEY, Renewal, Task
 from crier.kube.client import Api, PatchType, decode_document
 from crier.kube.errors import AlreadyExists, Conflict, Forbidden, NotFound
 from crier.kube.model.errors import DecodeError
@@ -148,12 +148,12 @@ def _find_conversion(document: Mapping[str, Any]) -> Iterator[tuple[str, Mapping
         yield "/spec/conversion/webhook/clientConfig", webhook["clientConfig"]
 
 
-async def _run_certificate_program(names: Sequence[str], data: Mapping[str, bytes]) -> Outcome:
+async def _run_certificate_program(names: Sequence[str], data: Mapping[str, bytes]) -> Renewal:
     command = [sys.executable, "-m", "allocator.features.webhook.certificates"]
     task = msgspec.json.encode(Task(tuple(names), dict(data)))
     try:
         with trio.fail_after(CERTIFICATE_TIMEOUT):
             done = await trio.run_process(command, stdin=task, capture_stdout=True)
-        return msgspec.json.decode(done.stdout, type=Outcome)
+        return msgspec.json.decode(done.stdout, type=Renewal)
     except (OSError, subprocess.SubprocessError, trio.TooSlowError, msgspec.MsgspecError) as problem:
         raise CertificateError(f"{type(problem).__name__}: {problem}") from None

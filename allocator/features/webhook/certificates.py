@@ -1,6 +1,6 @@
 """Creates and renews the webhook's certificate and its certificate authority.
 
-`python -m allocator.features.webhook.certificates` reads a `Task` from stdin and writes an `Outcome` to
+`python -m allocator.features.webhook.certificates` reads a `Task` from stdin and writes a `Renewal` to
 stdout.  It is a separate program, because the cryptography library would stay in the controller's memory.
 
 The keys in the Secret and the names of the authority are the same as in MetalLB.  So Crier can use a Secret
@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from allocator.features.webhook.certificates_io import CA, CA_KEY, CERTIFICATE, KEY, Outcome, Task
+from allocator.features.webhook.certificates_io import CA, CA_KEY, CERTIFICATE, KEY, Renewal, Task
 
 _Key: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 """A private key.  Crier creates elliptic curve keys, and MetalLB creates RSA keys."""
@@ -187,7 +187,7 @@ def main() -> None:
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # end without a traceback if the parent has ended
     task = msgspec.json.decode(sys.stdin.buffer.read(), type=Task)
     data, changed = renew(task.data, task.names, datetime.datetime.now(datetime.UTC))
-    sys.stdout.buffer.write(msgspec.json.encode(Outcome(data, changed)))
+    sys.stdout.buffer.write(msgspec.json.encode(Renewal(data, changed)))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Defines the JSON messages between the controller and its child process that creates TLS certificates.
 
-`certificate_manager.py` sends a `Task` to `certificates.py`, which returns an `Outcome`.
+`certificate_manager.py` sends a `Task` to `certificates.py`, which returns a `Renewal`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Task(msgspec.Struct, frozen=True):
     """The decoded data of the Secret with the certificates.  In JSON, msgspec writes the values as base64."""
 
 
-class Outcome(msgspec.Struct, frozen=True):
+class Renewal(msgspec.Struct, frozen=True):
     """The data that the Secret must have, and whether it differs from the data in the `Task`."""
 
     data: dict[str, bytes]

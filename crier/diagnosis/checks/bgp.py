@@ -19,6 +19,7 @@ from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.scales import Severity
+from crier.election.sessions import Sessions, find_sessions
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.ops.remedies import Remedy, tcpdump_remedy
 from crier.ops.text import short_list
@@ -118,9 +119,8 @@ def affinity(survey: Survey) -> Iterator[Finding]:
     )
     remedy = Remedy("let the router hash only addresses, not ports (Linux: fib_multipath_hash_policy=0)")
     hint = Finding("hint", text, remedy, grade="follows")
-    return merge_findings(
-        "Service", ((key, hint) for key in sorted(routed) if services[key].session_affinity != "None")
-    )
+    sticky = (key for key in sorted(routed) if Sessions.AFFINITY in find_sessions(services[key]))
+    return merge_findings("Service", ((key, hint) for key in sticky))
 
 
 def _find_sessions(survey: Survey) -> Iterator[tuple[str, SpeakerBgpSession]]:

@@ -15,6 +15,7 @@ from typing import Final
 
 from crier.diagnosis.finding import Finding, make_subjects, merge_findings
 from crier.election.cluster_state import group_by_service
+from crier.election.sessions import Sessions, find_sessions
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import DetourSettings, HostDocument, NetfilterUse
 from crier.kube.model.endpoints import Endpoint
@@ -170,7 +171,7 @@ class _Outlook:
                 " replaces them; run a pod on a second node"
             )
             return Finding("note", text, grade="seen")
-        if nodes and service.session_affinity == "ClientIP":
+        if nodes and Sessions.AFFINITY in find_sessions(service):
             return self._note(_CONNECTIONS, "the Service has ClientIP affinity")
         if counts_as_proxy(service.labels, service.annotations) and any(map(self._is_in_host_network, pods)):
             return self._note("the proxy's connections", "it runs in the host's network")

@@ -226,6 +226,8 @@ class Service(Namespaced):
     @property
     def range_ports(self) -> frozenset[tuple[str, int]]:
         """The protocol and number of each port in a range.  FTP, TURN and RTP servers open them on demand."""
+        if len(self.ports) < _MIN_PORT_RANGE and _FTP_CONTROL_PORT not in self.tcp_ports:
+            return frozenset()  # most Services
         ports = {(each.protocol, each.port) for each in self.ports}
         runs = ({(protocol, first + step) for step in range(_MIN_PORT_RANGE)} for protocol, first in ports)
         in_runs = frozenset(port for run in runs if run <= ports for port in run)

@@ -180,7 +180,7 @@ class Map:
             start = ctypes.addressof(position)
 
 
-class Outcome(NamedTuple):
+class RunResult(NamedTuple):
     """The result of `Program.run`."""
 
     verdict: int
@@ -198,7 +198,7 @@ class Program:
         self.fd = fd
         _, self.id = _read_info(fd, "=II")
 
-    def run(self, frame: bytes, *, context: bytes = b"", repeat: int = 1) -> Outcome:
+    def run(self, frame: bytes, *, context: bytes = b"", repeat: int = 1) -> RunResult:
         """Run the program with a frame.  `context`: the first fields of a `struct __sk_buff`.
 
         The kernel does not act on the verdict, so a redirected frame goes nowhere.
@@ -215,4 +215,4 @@ class Program:
         )
         call(Command.PROG_TEST_RUN, attributes)
         verdict, length, nanoseconds = struct.unpack_from("=4xi4xI20xI", attributes)
-        return Outcome(verdict, result.raw[:length], nanoseconds)
+        return RunResult(verdict, result.raw[:length], nanoseconds)

@@ -37,7 +37,7 @@ from crier.election.moves import find_cordoned_nodes, find_ready_nodes, list_avo
 from crier.election.node_order import sort_by_metallb_hash
 from crier.election.owner import find_only_node
 from crier.election.reasons import Limit, NotAnnounceable, Obstacle, find_pool_or_obstacle
-from crier.election.sessions import has_sessions
+from crier.election.sessions import find_sessions
 from crier.election.subnets import Zones
 from crier.kube.model.addresses import Address
 from crier.kube.model.advertisement import L2Advertisement
@@ -387,7 +387,7 @@ class L2Planner:
                 untried=text in untried,  # the controller still replaces it if another host has it
                 only_pod_node=find_only_node(pod_nodes),
                 doubts=tuple(list_avoided([service], now=0)),  # the data plane drops those that expire
-                has_sessions=has_sessions(service),
+                has_client_sessions=bool(find_sessions(service)),
             )
             for text in texts
         )

@@ -59,11 +59,15 @@ def _merge(by_service: Mapping[str, GroupedVip]) -> tuple[GroupedVip, ...]:
         return tuple(by_service.values())
     only_pod_node = find_only_node({vip.only_pod_node for vip in by_service.values()})
     doubts = tuple(dict.fromkeys(doubt for _, vip in sorted(by_service.items()) for doubt in vip.doubts))
-    has_sessions = any(vip.has_sessions for vip in by_service.values())
+    has_client_sessions = any(vip.has_client_sessions for vip in by_service.values())
     services: dict[GroupedVip, list[str]] = {}
     for service, vip in sorted(by_service.items()):
         rules = msgspec.structs.replace(
-            vip, services=(), only_pod_node=only_pod_node, doubts=doubts, has_sessions=has_sessions
+            vip,
+            services=(),
+            only_pod_node=only_pod_node,
+            doubts=doubts,
+            has_client_sessions=has_client_sessions,
         )
         services.setdefault(rules, []).append(service)
     return tuple(msgspec.structs.replace(vip, services=tuple(names)) for vip, names in services.items())

@@ -343,7 +343,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     me, peers, network_id = election.me, election.peers, vip.entry.network_id
     owner_works = peers.can_get_packets(record.node, network_id)
     has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
-    is_worth_waiting = vip.entry.has_sessions or record.node == vip.entry.only_pod_node
+    is_worth_waiting = vip.entry.has_client_sessions or record.node == vip.entry.only_pod_node
     facts = Facts(
         me=me,
         has_joined=context.has_joined,

@@ -51,7 +51,7 @@ from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.availability import Serving
 from speaker.ipc.connectivity import Connectivity, Side, find_majority
 from speaker.ipc.messages import Vip
-from speaker.ipc.verdicts import Outcome
+from speaker.ipc.verdicts import VerdictKind
 
 WITNESSES: Final = 10
 """Number of running candidates that look after a VIP: they test its ARP replies, and remind the speaker that
@@ -351,7 +351,7 @@ class OwnerElection:
         if (successor := verdicts.find_successor(state)) and self.can_respond(successor, vip):
             return Choice(successor, Reason.PASSED_TEST, cause=must_leave)
         peers = self.peers
-        if verdict and verdict.outcome is Outcome.SERVES and verdict.node in peers.crashed:
+        if verdict and verdict.kind is VerdictKind.SERVES and verdict.node in peers.crashed:
             peers = replace(peers, hung=peers.hung - {verdict.node})
         owner = state.record.node if state.record is not None else None
         has_new_placement = vip.placement != state.placement_at_takeover

@@ -17,19 +17,19 @@ from crier.election.move_causes import MoveCause
 from crier.election.ranking import Doubt, Reason
 from speaker.dataplane.ownership.state import VipState
 from speaker.ipc.messages import Vip
-from speaker.ipc.verdicts import FAILS_TESTS, NodeVerdict, Outcome
+from speaker.ipc.verdicts import FAILS_TESTS, NodeVerdict, VerdictKind
 
 MAX_VERDICTS: Final = 8
 """Largest number of verdicts that are kept about one VIP."""
 _DOUBTS: Final = {
-    Outcome.FAILS: Reason.FAILS_TESTS,
-    Outcome.RECOVERED: Reason.RECOVERING,
-    Outcome.MUST_LEAVE: Reason.MUST_LEAVE,
+    VerdictKind.FAILS: Reason.FAILS_TESTS,
+    VerdictKind.RECOVERED: Reason.RECOVERING,
+    VerdictKind.MUST_LEAVE: Reason.MUST_LEAVE,
 }
-_CAUSES: Final = {Outcome.FAILS: MoveCause.FAILED_TESTS, Outcome.MUST_LEAVE: MoveCause.MISSED_ORDER}
+_CAUSES: Final = {VerdictKind.FAILS: MoveCause.FAILED_TESTS, VerdictKind.MUST_LEAVE: MoveCause.MISSED_ORDER}
 _REASONS_TO_MOVE: Final = {
-    Outcome.FAILS: FAILS_TESTS,
-    Outcome.MUST_LEAVE: "its speaker had missed a change in the API",
+    VerdictKind.FAILS: FAILS_TESTS,
+    VerdictKind.MUST_LEAVE: "its speaker had missed a change in the API",
 }
 
 
@@ -40,7 +40,7 @@ def store(vip: VipState, verdict: NodeVerdict, now: float) -> None:
 
 def copy_lasting(vip: VipState, now: float) -> Iterator[NodeVerdict]:
     for verdict, until in vip.verdicts:
-        if verdict.outcome in (Outcome.FAILS, Outcome.RECOVERED) and now < until:
+        if verdict.kind in (VerdictKind.FAILS, VerdictKind.RECOVERED) and now < until:
             yield replace(verdict, lifetime=int(until - now))
 
 
@@ -69,11 +69,11 @@ def update_doubts(vip: VipState, now: float, epoch: float) -> Vip:
     tested = (
         Doubt(
             each.node,
-            _DOUBTS[each.outcome],
-            float(round(epoch + until)) if each.outcome is Outcome.RECOVERED else 0.0,
+            _DOUBTS[each.kind],
+            float(round(epoch + until)) if each.kind is VerdictKind.RECOVERED else 0.0,
         )
         for each, until in vip.verdicts
-        if each.outcome in _DOUBTS
+        if each.kind in _DOUBTS
     )
     return replace(vip.entry, doubts=(*avoided, *tested))
 
@@ -88,7 +88,7 @@ def find_cause(vip: VipState) -> MoveCause | None:
     """Return the cause if a verdict takes the VIP from its owner."""
     verdict = vip.verdict_on_owner
     # MetalLB's election, without tiers, knows no verdicts.
-    return _CAUSES.get(verdict.outcome) if verdict and verdict.successor and vip.entry.tiers else None
+    return _CAUSES.get(verdict.kind) if verdict and verdict.successor and vip.entry.tiers else None
 
 
 def find_successor(vip: VipState) -> str:
@@ -97,11 +97,11 @@ def find_successor(vip: VipState) -> str:
     if verdict is None or not find_cause(vip):
         return ""
     # An owner that has lost the API server may not know that the successor is a candidate.
-    is_eligible = verdict.outcome is Outcome.MUST_LEAVE or verdict.successor in vip.entry.candidates
+    is_eligible = verdict.kind is VerdictKind.MUST_LEAVE or verdict.successor in vip.entry.candidates
     return verdict.successor if is_eligible else ""
 
 
 def explain_move(vip: VipState) -> str:
     """Return why a verdict moves the VIP; "" if none does."""
     verdict = vip.verdict_on_owner
-    return f"{verdict.node}: {_REASONS_TO_MOVE[verdict.outcome]}" if verdict and find_successor(vip) else ""
+    return f"{verdict.node}: {_REASONS_TO_MOVE[verdict.kind]}" if verdict and find_successor(vip) else ""

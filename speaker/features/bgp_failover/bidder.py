@@ -112,12 +112,12 @@ class Bidder:
         stale_time: float,
         now: float,
         *,
-        has_sessions: bool = True,
+        has_bgp_peers: bool = True,
         would_reset: bool = False,
     ) -> None:
         """Update `meds` and `bid`.  Routers keep a dead node's routes for at most `stale_time` seconds.
 
-        Without `has_sessions`, this speaker only follows the others.  So nothing changes for them when an
+        Without `has_bgp_peers`, this speaker only follows the others.  So nothing changes for them when an
         edit of a BGPPeer selects its node.  `would_reset`: an outbid would reset connections.
         """
         peers_hash = self._remember(peers)
@@ -127,10 +127,10 @@ class Bidder:
         if not peers:
             self._flaps = FlappingNodes()
         is_flapping = self._is_named_as_flapping()
-        self._lower(now, may_bid=has_sessions and not is_flapping)
+        self._lower(now, may_bid=has_bgp_peers and not is_flapping)
         self._trust_senders_about_unknown_speakers()
         ready, agreed = self._agree_on_peers(peers, peers_hash)
-        is_first_sender = agreed and not self._find_sender() and (has_sessions or not self._running)
+        is_first_sender = agreed and not self._find_sender() and (has_bgp_peers or not self._running)
         if is_first_sender and now < self._started_at + stale_time:
             self._lowest = self._previous_lowest = min(self._lowest, self._first_med)
         med = self._find_held_down_med() if is_flapping and agreed else self._lowest
@@ -171,7 +171,7 @@ class Bidder:
             if now < entry.until:
                 lost[name] = entry
         self._speakers, self._lost = speakers, lost
-        self._running = {name: each.bid or MedBid() for name, each in running.items() if each.has_sessions}
+        self._running = {name: each.bid or MedBid() for name, each in running.items() if each.has_bgp_peers}
         if _has_majority(speakers):
             self._flaps.update(newly_failed, running, now)
         else:
@@ -180,10 +180,10 @@ class Bidder:
     def _describe_lost(self, seen: Speaker, before: Speaker | None, until: float, now: float) -> _Lost:
         """Return what routers have from a speaker that has just been lost, or was never seen running."""
         if before is None or before.state is not State.RUNNING:
-            if seen.bid is None or not seen.has_sessions:  # a BGPPeer may have selected it earlier
+            if seen.bid is None or not seen.has_bgp_peers:  # a BGPPeer may have selected it earlier
                 return _Lost(seen.state, MedBid(), 0, None, now, until)
             return _Lost(seen.state, seen.bid, seen.bid.med, self._find_sent_peers(seen.bid), now, until)
-        if not before.has_sessions:
+        if not before.has_bgp_peers:
             return _Lost(seen.state, MedBid(), 0, self._recent_peers, now, until)
         bid = seen.bid or before.bid or MedBid()
         med = bid.med
@@ -200,7 +200,7 @@ class Bidder:
         unknown = [name for name, each in self._lost.items() if each.safe_peers is None]
         if unknown and (sender := self._find_sender()):
             for name in unknown:
-                med = self._lowest if self._speakers.get(name, Speaker(State.UNKNOWN)).has_sessions else 0
+                med = self._lowest if self._speakers.get(name, Speaker(State.UNKNOWN)).has_bgp_peers else 0
                 self._lost[name] = self._lost[name]._replace(
                     med=med, safe_peers=self._find_sent_peers(sender)
                 )
@@ -226,7 +226,7 @@ class Bidder:
 
     def _lower(self, now: float, *, may_bid: bool) -> None:
         """Adopt the lowest published MED, and go below that of each failed node (rules 1 to 3)."""
-        are_working = [each.is_working for each in self._speakers.values() if each.has_sessions]
+        are_working = [each.is_working for each in self._speakers.values() if each.has_bgp_peers]
         has_half = 2 * (sum(are_working) + 1) >= len(are_working) + 1
         # One last bid is allowed on falling below half, because the other side of the partition bids too.
         may_bid = may_bid and (has_half or self._had_half)

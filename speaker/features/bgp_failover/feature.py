@@ -128,13 +128,13 @@ class BgpFailover(Feature):
         speakers = participants.list_speakers(
             dataplane.member_statuses, context.cluster.speaker_nodes() | {self._me}, nodes
         )
-        has_sessions = speakers.pop(self._me).has_sessions
+        has_bgp_peers = speakers.pop(self._me).has_bgp_peers
         self._bidder.update(
             peers,
             speakers,
             participants.stale_route_time,
             now,
-            has_sessions=has_sessions,
+            has_bgp_peers=has_bgp_peers,
             would_reset=self._would_reset(speakers),
         )
         context.bgp.set_outbidding(is_outbidding=self._bidder.is_outbidding)
@@ -156,7 +156,7 @@ class BgpFailover(Feature):
         health = self._context.dataplane.health
         awaited = health.failover_time.awaited_nodes if health else ()
         is_truncated = len(awaited) >= MAX_WATCHED
-        return is_truncated or any(speakers[name].has_sessions for name in awaited if name in speakers)
+        return is_truncated or any(speakers[name].has_bgp_peers for name in awaited if name in speakers)
 
     def _announce_as_last_resort(self, peers: PeerNames, now: float) -> None:
         """Release the routes with the worst MED if gossip cannot start, as behind a blocked port.

@@ -43,7 +43,7 @@ class Speaker(NamedTuple):
     state: State
     bid: MedBid | None = None
     """None if gossip has no metadata of it."""
-    has_sessions: bool = True
+    has_bgp_peers: bool = True
     """True if an annotated BGPPeer selects its node, or has done so."""
     in_hiccup: bool = False
     """True during the first `--hiccup-time` of its node's silence."""

@@ -54,7 +54,7 @@ class Publisher:
             return now
         running = {name: each for name, each in speakers.items() if each.state is State.RUNNING}
         rank = sum(name < self._me for name in running)
-        known = [old, *(each.bid for each in running.values() if each.bid and each.has_sessions)]
+        known = [old, *(each.bid for each in running.values() if each.bid and each.has_bgp_peers)]
         delays: dict[Literal["readiness", "med"], float] = {}
         has_released_node = not set(old.flapping) <= set(bid.flapping)
         has_new_readiness = (bid.peers, bid.sent_to, bool(bid.med)) != (old.peers, old.sent_to, bool(old.med))

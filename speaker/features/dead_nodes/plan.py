@@ -16,6 +16,7 @@ from math import inf
 from typing import NamedTuple
 
 from crier.election.cluster_state import parse_status_addresses
+from crier.election.sessions import Sessions, find_sessions
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.endpoints import EndpointNodes
 from crier.kube.model.service import Service
@@ -145,7 +146,7 @@ def _list_addresses(
     inputs: Inputs, service: Service
 ) -> Iterator[tuple[Kind, bytes, tuple[Network, ...] | None]]:
     """Yield the addresses at which kube-proxy chooses at random among all pods, with their `sources`."""
-    if service.session_affinity == "ClientIP" or service.has_other_proxy:
+    if Sessions.AFFINITY in find_sessions(service) or service.has_other_proxy:
         return
     if inputs.in_cluster and service.internal_traffic_policy != "Local":
         for text in service.cluster_ips:

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final
 
+from crier.election.sessions import Sessions, find_sessions
 from crier.kube.model.endpoints import EndpointNodes
 from crier.kube.model.ready_pods import ReadyPods
 from speaker.features.dead_nodes.port_pods import (
@@ -50,7 +51,7 @@ def find_substitutes(
     users: dict[Backend, list[PortPods]] = {}
     barred: set[Backend] = set()
     for key, pods in ports.items():
-        has_affinity = inputs.services[key.service].session_affinity == "ClientIP"
+        has_affinity = Sessions.AFFINITY in find_sessions(inputs.services[key.service])
         for backend, pod in pods.gone.items() if pods.protocol == socket.IPPROTO_TCP else ():
             if has_affinity or not _is_replaceable(inputs, backend, pod):
                 barred.add(backend)

@@ -23,7 +23,7 @@ from speaker.controlplane.l2.plan import L2Plan
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import MemberStatus
 from speaker.ipc.sorted_vips import find_entries
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 
 DETECTION_TIME: Final = 1.5
 """Seconds in which gossip notices that a speaker has crashed.  One that is lost so soon after a claim may not
@@ -91,4 +91,4 @@ def list_verdicts(
     if successor := next(filter(forwarding.__contains__, ranked), ""):
         author = dataplane.hello.node
         for address in texts:
-            yield NodeVerdict(address, owner, Outcome.MUST_LEAVE, author, VERDICT_LIFETIME, successor)
+            yield NodeVerdict(address, owner, VerdictKind.MUST_LEAVE, author, VERDICT_LIFETIME, successor)

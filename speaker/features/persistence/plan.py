@@ -25,6 +25,7 @@ from typing import Final, NamedTuple
 
 from crier.election.candidate_list import Candidates
 from crier.election.moves import find_nodes_to_avoid, find_ready_nodes
+from crier.election.sessions import Sessions, find_sessions
 from crier.inspect.port_clients import Port
 from crier.kube.model.endpoints import count_endpoints
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
@@ -124,7 +125,9 @@ class SharePlanner:
         for endpoint in waiting:
             waiting_nodes[endpoint.service] |= {endpoint.node}
         self.shares = {
-            port: share(vip_class, waiting_nodes[key], each.planned.service.session_affinity == "ClientIP")
+            port: share(
+                vip_class, waiting_nodes[key], Sessions.AFFINITY in find_sessions(each.planned.service)
+            )
             for key, each in self._services.items()
             for port, vip_class in each.ports
         }

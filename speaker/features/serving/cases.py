@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.election.ranking import Doubt, Reason, rank_nodes
-from crier.election.sessions import has_affinity
+from crier.election.sessions import Sessions, find_sessions
 from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.controlplane.node_tests.compare import Pods, count_pods, find_zone
@@ -23,7 +23,7 @@ from speaker.controlplane.node_tests.ports import choose_ports, is_testable
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import MemberStatus, TcpPort, Vip
 from speaker.ipc.sorted_vips import find_entries
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 
 TESTERS: Final = 2
 MAX_ALTERNATIVES: Final = 2
@@ -91,7 +91,7 @@ class Cases:
         self._owners = {each.address: each.owner for each in dataplane.vip_statuses}
         verdicts = [verdict for each in dataplane.vip_statuses for verdict in each.verdicts]
         self.failures = {
-            (each.node, each.address): each for each in verdicts if each.outcome is Outcome.FAILS
+            (each.node, each.address): each for each in verdicts if each.kind is VerdictKind.FAILS
         }
         self.failing_nodes = {node for node, _ in self.failures}
         self._rings = _list_rings(plan, [each for each in dataplane.member_statuses if each.name in nodes])
@@ -213,7 +213,8 @@ class Cases:
 
     def _list_ports(self, services: Iterable[PlannedService]) -> dict[TcpPort, Pods]:
         # With affinity, all SYNs through a node reach one pod, which may be the only broken one.
-        ports = choose_ports((each for each in services if not has_affinity(each.service)), MAX_PORTS)
+        testable = (each for each in services if Sessions.AFFINITY not in find_sessions(each.service))
+        ports = choose_ports(testable, MAX_PORTS)
         return {port: count_pods(planned, self._nodes) for port, planned in ports.items()}
 
     def _use_same_pods(self, services: Iterable[PlannedService], nodes: Iterable[str]) -> bool:

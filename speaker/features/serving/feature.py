@@ -30,7 +30,7 @@ from speaker.features.serving.clients import FailingClients
 from speaker.features.serving.orders import Orders
 from speaker.features.serving.tester import ROUND_INTERVAL, TRIAL_SYNS, Tester
 from speaker.ipc.messages import FailingPorts, PublishVerdicts, TcpPort
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 
 log = logs.get(__name__)
 
@@ -165,9 +165,9 @@ class ServingTests(Feature):
         for verdict in verdicts:
             address, node, successor = verdict.address, verdict.node, verdict.successor
             known = self._read_cases().failures.get((node, address))
-            if verdict.outcome is Outcome.RECOVERED:
+            if verdict.kind is VerdictKind.RECOVERED:
                 log.info("node_passes_tests", vip=address, node=node)
-            elif verdict.outcome is Outcome.FAILS and (known is None or known.successor != successor):
+            elif verdict.kind is VerdictKind.FAILS and (known is None or known.successor != successor):
                 log.warning(
                     "node_fails_tests", vip=address, node=node, to=successor, blames_node=verdict.blames_node
                 )

@@ -25,7 +25,7 @@ from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.serving.cases import list_sharers
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.sorted_vips import find_entries
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 
 OWNER_TIME: Final = 2.0
 REQUEST_TIME: Final = 5
@@ -63,7 +63,7 @@ class Orders:
                 is_for_cordon, successor = self._find_order(owner, address, unix_time)
                 if successor == self._me:
                     yield NodeVerdict(
-                        address, owner, Outcome.ORDER, self._me, REQUEST_TIME, successor, is_for_cordon
+                        address, owner, VerdictKind.ORDER, self._me, REQUEST_TIME, successor, is_for_cordon
                     )
 
     def needs_api_check(self, now: float) -> bool:
@@ -80,7 +80,7 @@ class Orders:
         if self._reaches_api or now >= self._checked_at + REQUEST_TIME:
             return []
         return [
-            replace(each, outcome=Outcome.MUST_LEAVE, author=self._me) for each in self._list_own_orders(now)
+            replace(each, kind=VerdictKind.MUST_LEAVE, author=self._me) for each in self._list_own_orders(now)
         ]
 
     def _list_own_orders(self, now: float) -> list[NodeVerdict]:
@@ -89,7 +89,7 @@ class Orders:
             verdict
             for status in self._dataplane.vip_statuses
             for verdict in status.verdicts
-            if verdict.node == self._me and verdict.outcome is Outcome.ORDER
+            if verdict.node == self._me and verdict.kind is VerdictKind.ORDER
             if not (verdict.is_for_cordon and knows_cordon)
         ]
 

@@ -24,7 +24,7 @@ from speaker.features.serving.cases import Case, Cases
 from speaker.features.serving.damping import RecentFailures
 from speaker.features.serving.trial import ANY_GAP, CERTAIN_GAP, LIKELY_GAP, Results, Trial, find_better_node
 from speaker.ipc.messages import FailingPorts, TcpPort
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 
 _Key: TypeAlias = tuple[str, str]
 """A node, and the address of a VIP."""
@@ -143,7 +143,7 @@ class Tester:
             case, case_results = test.case, {key: results[key] for key in test.syns if key in results}
             total = _sum_through_node(case, case_results)
             if case.node in cases.availability.crashed and not case.failure and total.successes:
-                verdicts += self._make_verdicts(case, Outcome.SERVES)
+                verdicts += self._make_verdicts(case, VerdictKind.SERVES)
             if not total.tries:  # the node is silent, or out of this speaker's reach
                 self._trials.pop(case.key, None)
             elif case.key in self._trials:
@@ -180,7 +180,7 @@ class Tester:
         if successor or case.failure is None:
             self._queue_samples([case.key])  # the next round repeats the verdict, whose datagram may get lost
         blames_node = case.has_same_pods and not _sum_through_node(case, trial.totals).successes
-        return self._make_verdicts(case, Outcome.FAILS, successor, blames_node=blames_node)
+        return self._make_verdicts(case, VerdictKind.FAILS, successor, blames_node=blames_node)
 
     def _has_outlasted_hiccup(self, case: Case, trial: Trial, now: float) -> bool:
         duration = self._min_duration + (0 if case.is_lead else LEAD_HEAD_START)
@@ -192,17 +192,15 @@ class Tester:
             return []
         if still_fails:
             return self._make_verdicts(
-                case, Outcome.FAILS, failure.successor, blames_node=failure.blames_node
+                case, VerdictKind.FAILS, failure.successor, blames_node=failure.blames_node
             )
-        return self._make_verdicts(case, Outcome.RECOVERED)
+        return self._make_verdicts(case, VerdictKind.RECOVERED)
 
     def _make_verdicts(
-        self, case: Case, outcome: Outcome, successor: str = "", *, blames_node: bool = False
+        self, case: Case, kind: VerdictKind, successor: str = "", *, blames_node: bool = False
     ) -> list[NodeVerdict]:
         return [
-            NodeVerdict(
-                each, case.node, outcome, self._me, VERDICT_LIFETIME, successor, blames_node=blames_node
-            )
+            NodeVerdict(each, case.node, kind, self._me, VERDICT_LIFETIME, successor, blames_node=blames_node)
             for each in case.addresses
         ]
 

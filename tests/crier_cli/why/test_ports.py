@@ -20,7 +20,7 @@ from typing import get_args
 
 import pytest
 
-from crier.diagnosis.scales import Outcome
+from crier.diagnosis.scales import PortOutcome
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import MAX_PORTS, LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
@@ -78,9 +78,9 @@ def table_of(result: Explanation) -> list[str]:
 
 
 def test_a_service_is_proven_only_with_proof_in_each_row() -> None:
-    good = PortRow(WEB, "TCP", 80, "ok")  # each place has an `Outcome`, by default "": not tested
+    good = PortRow(WEB, "TCP", 80, "ok")  # each place has an `PortOutcome`, by default "": not tested
     assert not proves_all_ports([])
-    for here, clients, others, own in product(get_args(Outcome), repeat=4):
+    for here, clients, others, own in product(get_args(PortOutcome), repeat=4):
         is_proven = proves_all_ports([good, PortRow(WEB, "TCP", 81, here, clients, others, own)])
         has_proof = here == "ok" or (not here and clients == "ok")
         assert is_proven == (has_proof and not {"fail", "partial"} & {clients, others, own})

@@ -172,13 +172,13 @@ class _Server(AnonymousAccess):
     async def _exchange(self, request: ApiRequest, timeout: float) -> _Response | _Events:
         await self._travel()
         plan = self._handler.plan(request)
-        verdict = plan.outcome
-        await trio.sleep(min(verdict.latency, timeout))
-        answer = plan.run(unix_time()) if verdict.applied else None
-        if verdict.latency >= timeout:
+        faults = plan.faults
+        await trio.sleep(min(faults.latency, timeout))
+        answer = plan.run(unix_time()) if faults.applied else None
+        if faults.latency >= timeout:
             raise _timeout()
-        if verdict.error is not None:
-            answer = refusal(verdict.error)
+        if faults.error is not None:
+            answer = refusal(faults.error)
         if isinstance(answer, WatchResponse):
             longest = self._rng.choice(WATCH_DELAYS)
             return _Events(answer.watch, lambda: self._rng.uniform(0, longest), timeout, self._watches)

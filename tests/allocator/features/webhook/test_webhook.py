@@ -30,7 +30,7 @@ from allocator.features.webhook import app
 from allocator.features.webhook.admission import DISABLE_MP, RULES, review
 from allocator.features.webhook.app import Webhook
 from allocator.features.webhook.certificates import AUTHORITY_LIFETIME, LIFETIME, LOOKAHEAD, renew
-from allocator.features.webhook.certificates_io import CA, CA_KEY, CERTIFICATE, KEY, Outcome, Task
+from allocator.features.webhook.certificates_io import CA, CA_KEY, CERTIFICATE, KEY, Renewal, Task
 from allocator.features.webhook.conversion import NEW, OLD, ConversionError, convert
 from allocator.features.webhook.reviews import (
     MAX_BODY,
@@ -433,7 +433,7 @@ def test_the_certificate_program() -> None:
     command = [sys.executable, "-m", "allocator.features.webhook.certificates"]
     task = msgspec.json.encode(Task(NAMES, {}))
     done = subprocess.run(command, input=task, capture_output=True, timeout=120, check=True)
-    outcome = msgspec.json.decode(done.stdout, type=Outcome)
+    outcome = msgspec.json.decode(done.stdout, type=Renewal)
     assert outcome.changed
     first_certificate(outcome.data[CERTIFICATE]).verify_directly_issued_by(
         first_certificate(outcome.data[CA])

@@ -18,7 +18,7 @@ from crier.ops.hold_down import FIRST_HOLD
 from speaker.dataplane.desired_state import DecodedState
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.ipc.messages import Vip
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
 VIP = "192.0.2.1"
@@ -48,9 +48,9 @@ class Cluster(SpeakerSimulation):
             self.avoided[name] = tuple(Doubt(each, Reason.AVOIDED, self.now + seconds) for each in avoided)
             self._when_awake(self._configure, self.speakers[name])
 
-    def judge(self, name, node, outcome=Outcome.FAILS, lifetime=60):
+    def judge(self, name, node, kind=VerdictKind.FAILS, lifetime=60):
         """Let a verdict reach only one speaker."""
-        speaker, verdict = self.speakers[name], NodeVerdict(VIP, node, outcome, name, lifetime)
+        speaker, verdict = self.speakers[name], NodeVerdict(VIP, node, kind, name, lifetime)
         self._act(
             speaker, speaker.core._emit(speaker.ownership.handle_verdicts([verdict], self.now), self.now)
         )

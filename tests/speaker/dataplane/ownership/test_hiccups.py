@@ -27,7 +27,7 @@ def with_pods_on_a(node, candidates="abcd"):
 
 
 @pytest.mark.parametrize("start", [lambda: settled_speaker("b"), stand_in], ids=["candidate", "stand-in"])
-@pytest.mark.parametrize("fields", [{"only_pod_node": "a"}, {"has_sessions": True}], ids=str)
+@pytest.mark.parametrize("fields", [{"only_pod_node": "a"}, {"has_client_sessions": True}], ids=str)
 def test_a_peer_takes_the_vip_only_after_the_hiccup(start, fields):
     node = start()
     node.set_candidates("abcd", **fields)
@@ -65,12 +65,12 @@ def test_an_owner_is_not_awaited_if_another_node_has_a_ready_pod():
 
 
 @pytest.mark.parametrize(
-    ("fields", "has_sessions"),
+    ("fields", "has_client_sessions"),
     [({}, False), ({"session_affinity": "ClientIP"}, True), ({"tcp_ports": (21, 30000)}, True)],
 )
 @pytest.mark.parametrize("local", [False, True])
 def test_the_sessions_of_one_service_count_for_its_address_even_with_one_ready_pod(
-    fields, has_sessions, local
+    fields, has_client_sessions, local
 ):
     services = builders.service("web", VIP, local=local), replace(builders.service("shop", VIP), **fields)
     pods = builders.endpoint("a"), builders.endpoint("b", ready=False)
@@ -79,4 +79,6 @@ def test_the_sessions_of_one_service_count_for_its_address_even_with_one_ready_p
         builders.ad_object(), pools=[builders.pool_object("lan", f"{VIP}/32")]
     )
     view = builders.view(services, slices, builders.nodes("a", "b"), configuration)
-    assert {vip.has_sessions for vip in plan(view, "a", ServiceOptions()).vips} == {has_sessions}
+    assert {vip.has_client_sessions for vip in plan(view, "a", ServiceOptions()).vips} == {
+        has_client_sessions
+    }

@@ -12,7 +12,7 @@ import pytest
 from crier.election.move_causes import MoveCause
 from crier.election.ranking import Doubt, Reason
 from speaker.dataplane.ownership.handover import OFFER_DELAY
-from speaker.ipc.verdicts import Outcome
+from speaker.ipc.verdicts import VerdictKind
 from tests.speaker.dataplane.ownership.one_speaker import (
     STARTS,
     Node,
@@ -41,7 +41,7 @@ def test_failed_tests_explain_a_move_better_than_the_end_of_a_stand_in():
     node = settled_speaker("c")
     show(node, "bcd", away="a")
     show(node, "bcd")
-    judge(node, "a", Outcome.FAILS, "c")
+    judge(node, "a", VerdictKind.FAILS, "c")
     assert node.vip.phase.cause == MoveCause.FAILED_TESTS
 
 
@@ -110,7 +110,7 @@ def test_a_split_brain_during_a_handover_does_not_revive_an_old_placement():
     node.receive_record("b", "b")  # the VIP is placed on a, but has failed over
     node.set_reachable("abc")
     node.set_reachable("abcd")
-    assert actions(judge(node, "b", Outcome.FAILS, "c", lifetime=5)) == handover_to("c")
+    assert actions(judge(node, "b", VerdictKind.FAILS, "c", lifetime=5)) == handover_to("c")
     node.receive_record("d", "d", sender="d")  # b was in the majority, and wins
     node.wait(5)  # c never accepts, and the verdict expires
     assert actions(node.wait(5)) == []

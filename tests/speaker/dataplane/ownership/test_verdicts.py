@@ -1,7 +1,7 @@
 """Tests how one speaker obeys *verdicts*: what speakers have found out about a VIP on some node.
 
 A `Node` is one of the speakers a to d; strings have a letter for each node.  `settled_speaker(me)` knows that
-a owns the VIP, and `stand_in()` is b while it does proxy ARP for a.  `judge(node, about, outcome, successor)`
+a owns the VIP, and `stand_in()` is b while it does proxy ARP for a.  `judge(node, about, kind, successor)`
 delivers a verdict, by default for 60 s.  `handover_to(x)` asks x to take the VIP.
 """
 
@@ -13,7 +13,7 @@ from crier.election.move_causes import MoveCause
 from crier.election.ranking import Doubt, Reason
 from speaker.dataplane.ownership.effects import QuerySuccessor
 from speaker.dataplane.ownership.handover import OFFER_DELAY
-from speaker.ipc.verdicts import FAILS_TESTS, NodeVerdict, Outcome
+from speaker.ipc.verdicts import FAILS_TESTS, NodeVerdict, VerdictKind
 from tests.speaker.dataplane.ownership.one_speaker import (
     STARTS,
     Node,
@@ -26,7 +26,12 @@ from tests.speaker.dataplane.ownership.views import judge, show
 from tests.speaker.ownership_helpers import VIP, actions
 
 EPOCH = 1_000_000.0
-FAILS, RECOVERED, SERVES, MUST_LEAVE = Outcome.FAILS, Outcome.RECOVERED, Outcome.SERVES, Outcome.MUST_LEAVE
+FAILS, RECOVERED, SERVES, MUST_LEAVE = (
+    VerdictKind.FAILS,
+    VerdictKind.RECOVERED,
+    VerdictKind.SERVES,
+    VerdictKind.MUST_LEAVE,
+)
 
 MOVES = {
     # the candidates, the running speakers, the verdict, the node that a asks to take over
@@ -36,7 +41,7 @@ MOVES = {
     "a missed order knows the candidates better": ("abd", "abcd", ("a", MUST_LEAVE, "c"), "c"),
     "not without a successor": ("abcd", "abcd", ("a", FAILS, ""), None),
     "not for a failure on another node": ("abcd", "abcd", ("b", FAILS, "c"), None),
-    "not for an order, which is for the control plane": ("abcd", "abcd", ("a", Outcome.ORDER, "c"), None),
+    "not for an order, which is for the control plane": ("abcd", "abcd", ("a", VerdictKind.ORDER, "c"), None),
 }
 
 
@@ -120,13 +125,13 @@ def test_the_verdicts_about_a_removed_vip_end_with_it():
 
 def test_a_new_speaker_gets_the_failures_and_recoveries_with_the_rest_of_their_lifetime():
     node = settled_speaker("a")
-    for about, outcome, lifetime in (
+    for about, kind, lifetime in (
         ("a", SERVES, 60),
         ("b", FAILS, 60),
         ("c", RECOVERED, 30),
         ("d", FAILS, 5),
     ):
-        judge(node, about, outcome, lifetime=lifetime)
+        judge(node, about, kind, lifetime=lifetime)
     copies = node.ownership.list_lasting_verdicts(node.now + 9.5)
     assert [(each.node, each.lifetime) for each in copies] == [("b", 50), ("c", 20)]
 
@@ -140,10 +145,10 @@ def owner_in_second_tier() -> Node:
     return node
 
 
-@pytest.mark.parametrize(("outcome", "has_known_end"), [(RECOVERED, True), (FAILS, False)])
-def test_a_preferred_node_gets_its_vip_back_when_the_verdict_expires(outcome, has_known_end):
+@pytest.mark.parametrize(("kind", "has_known_end"), [(RECOVERED, True), (FAILS, False)])
+def test_a_preferred_node_gets_its_vip_back_when_the_verdict_expires(kind, has_known_end):
     node = owner_in_second_tier()
-    judge(node, "a", outcome, lifetime=30)
+    judge(node, "a", kind, lifetime=30)
     assert actions(node.set_reachable("abcd")) == []
     assert node.vip.choice[:3] == ("b", Reason.WAITS, round(EPOCH + node.now + 30) if has_known_end else 0)
     assert QuerySuccessor(VIP, "a") not in node.wait(29)
@@ -158,11 +163,11 @@ def test_a_node_is_avoided_until_a_unix_time():
 
 
 @pytest.mark.parametrize(
-    ("outcome", "crashed", "stays"), [(SERVES, "a", True), (SERVES, "", False), (RECOVERED, "a", False)]
+    ("kind", "crashed", "stays"), [(SERVES, "a", True), (SERVES, "", False), (RECOVERED, "a", False)]
 )
-def test_a_node_that_seems_hung_keeps_a_vip_that_works_if_only_its_speaker_crashed(outcome, crashed, stays):
+def test_a_node_that_seems_hung_keeps_a_vip_that_works_if_only_its_speaker_crashed(kind, crashed, stays):
     node = stand_in()
-    judge(node, "a", outcome)
+    judge(node, "a", kind)
     effects = show(node, "bd", away="a", hung=frozenset("a"), crashed=frozenset(crashed))
     assert actions(effects) == ([] if stays else [STARTS])
     node.wait(60)  # no tester renews the verdict

@@ -8,7 +8,7 @@ from typing import Any
 from speaker.dataplane.ownership.effects import Effect
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.connectivity import Connectivity
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 from tests.speaker.dataplane.ownership.one_speaker import GossipMembers, Node
 from tests.speaker.ownership_helpers import CRIER, VIP
 
@@ -43,8 +43,8 @@ def in_large_cluster(me: str, running: Iterable[str], away: str = "") -> Node:
 
 
 def judge(
-    node: Node, about: str, outcome: Outcome, successor: str = "", lifetime: int = 60, **options: bool
+    node: Node, about: str, kind: VerdictKind, successor: str = "", lifetime: int = 60, **options: bool
 ) -> list[Effect]:
     """Deliver a verdict about the VIP on one node."""
-    verdict = NodeVerdict(VIP, about, outcome, "d", lifetime, successor, blames_node=outcome is Outcome.FAILS)
+    verdict = NodeVerdict(VIP, about, kind, "d", lifetime, successor, blames_node=kind is VerdictKind.FAILS)
     return node.ownership.handle_verdicts([verdict], node.now, **options)

@@ -138,7 +138,7 @@ ACCUSING = Speaker(State.RUNNING, replace(ON, flapping=(hash_names(["a"]),)))
 
 
 def without_sessions(*states: Speaker) -> list[Speaker]:
-    return [each._replace(has_sessions=False) for each in states]
+    return [each._replace(has_bgp_peers=False) for each in states]
 
 
 @pytest.mark.parametrize(
@@ -229,13 +229,13 @@ def test_peers_that_only_this_speaker_has_read_get_no_common_med_and_are_forgott
 
 
 @pytest.mark.parametrize(
-    ("has_sessions", "others", "med"), [(True, "b", 9), (False, "b", MED), (False, "", 9)]
+    ("has_bgp_peers", "others", "med"), [(True, "b", 9), (False, "b", MED), (False, "", 9)]
 )
 def test_a_speaker_without_sessions_leaves_the_first_med_to_others(
-    has_sessions: bool, others: str, med: int
+    has_bgp_peers: bool, others: str, med: int
 ) -> None:
     bidder, starting = Bidder("a", MedBid(), 9, 0), Speaker(State.RUNNING, MedBid(PEERS, MED))
-    bidder.update(NAMES, dict.fromkeys(others, starting), STALE_TIME, 0, has_sessions=has_sessions)
+    bidder.update(NAMES, dict.fromkeys(others, starting), STALE_TIME, 0, has_bgp_peers=has_bgp_peers)
     assert bidder.bid.med == med
 
 
@@ -280,7 +280,7 @@ def test_in_a_large_cluster_one_speaker_names_a_flapping_node_and_releases_it() 
 
 def test_in_a_large_cluster_the_med_of_a_speaker_without_sessions_is_no_reason_to_keep_silent() -> None:
     bid = replace(ON, med=MED - 1)
-    ignored = {"n001": Speaker(State.RUNNING, bid, has_sessions=False), "n002": Speaker(State.RUNNING)}
+    ignored = {"n001": Speaker(State.RUNNING, bid, has_bgp_peers=False), "n002": Speaker(State.RUNNING)}
     assert Publisher("n000", ON).publish_if_due(bid, LARGE | ignored, 0)
 
 

@@ -51,17 +51,17 @@ def test_a_shorter_hold_time_does_not_apply_to_earlier_sessions(
 
 def test_a_node_keeps_counting_once_it_was_selected() -> None:
     participants, versions = after_edits(RACK), (node("a"), node("a", rack="1"), node("a"), None)
-    assert [read_speaker(participants, each).has_sessions for each in versions] == [False, True, True, True]
+    assert [read_speaker(participants, each).has_bgp_peers for each in versions] == [False, True, True, True]
 
 
 def test_an_invalid_peer_may_select_any_node() -> None:
-    assert read_speaker(after_edits({**RACK, "holdTime": "1s"}), node("a")).has_sessions
+    assert read_speaker(after_edits({**RACK, "holdTime": "1s"}), node("a")).has_bgp_peers
 
 
 def test_a_member_without_a_node_counts_only_if_it_bids() -> None:
-    assert not read_speaker(after_edits({}), None).has_sessions
-    assert not read_speaker(after_edits({}), None, address="").has_sessions
-    assert read_speaker(after_edits({}), None, bid=MedBid(med=5)).has_sessions
+    assert not read_speaker(after_edits({}), None).has_bgp_peers
+    assert not read_speaker(after_edits({}), None, address="").has_bgp_peers
+    assert read_speaker(after_edits({}), None, bid=MedBid(med=5)).has_bgp_peers
 
 
 @pytest.mark.parametrize(

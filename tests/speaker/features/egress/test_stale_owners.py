@@ -15,7 +15,7 @@ from speaker.controlplane.l2.plan import plan
 from speaker.features.egress.stale_owners import DETECTION_TIME, StaleNodes, list_verdicts
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import Hello, Members, MemberStatus, VipStatus, VipStatuses
-from speaker.ipc.verdicts import Outcome
+from speaker.ipc.verdicts import VerdictKind
 from tests.speaker.controlplane import builders
 from tests.speaker.features.egress.builders import VIP, VIPS
 
@@ -96,5 +96,5 @@ def test_all_vips_of_a_service_go_to_a_candidate_that_forwards_replies(pods, wit
     )
     dataplane = make_dataplane("b", without_program=without_program)
     verdicts = list_verdicts([*map(ip_address, VIPS)], "b", plan(view, "a", ServiceOptions()), dataplane)
-    expected = [(vip, "b", Outcome.MUST_LEAVE, successor) for vip in VIPS if successor]
-    assert [(each.address, each.node, each.outcome, each.successor) for each in verdicts] == expected
+    expected = [(vip, "b", VerdictKind.MUST_LEAVE, successor) for vip in VIPS if successor]
+    assert [(each.address, each.node, each.kind, each.successor) for each in verdicts] == expected

@@ -13,7 +13,7 @@ from speaker.controlplane.l2.plan import plan
 from speaker.features.serving.cases import Cases, MoveLimits
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import PROTOCOL, Hello, Members, MemberStatus, TcpPort, VipStatus, VipStatuses
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 from tests.speaker.controlplane import builders
 
 VIP = "10.20.30.1"
@@ -21,7 +21,7 @@ HTTP, HTTPS = TcpPort(VIP, 80), TcpPort(VIP, 443)
 
 
 def fails(node="a", author="b", successor="", *, blames_node=True):
-    return NodeVerdict(VIP, node, Outcome.FAILS, author, 60, successor, blames_node=blames_node)
+    return NodeVerdict(VIP, node, VerdictKind.FAILS, author, 60, successor, blames_node=blames_node)
 
 
 class OneSpeaker:

@@ -9,10 +9,10 @@ import trio
 
 from crier.kube.errors import unavailable
 from speaker.features.serving import feature
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 from tests.speaker.features.serving.world import World
 
-ORDER = NodeVerdict("192.0.2.1", "n0", Outcome.ORDER, "n1", 5, "n1", is_for_cordon=False)
+ORDER = NodeVerdict("192.0.2.1", "n0", VerdictKind.ORDER, "n1", 5, "n1", is_for_cordon=False)
 
 
 async def respond():
@@ -45,5 +45,5 @@ async def test_only_an_owner_that_reaches_no_api_server_obeys(autojump_clock, re
     with trio.move_on_after(4):
         async with trio.open_nursery() as nursery:
             await feature.ServingTests(context).start(nursery)
-    outcomes = {verdict.outcome for message in sent for verdict in message.verdicts}
-    assert (outcomes, api.restart_watches.call_count) == (({Outcome.MUST_LEAVE}, 0) if obeys else (set(), 1))
+    kinds = {verdict.kind for message in sent for verdict in message.verdicts}
+    assert (kinds, api.restart_watches.call_count) == (({VerdictKind.MUST_LEAVE}, 0) if obeys else (set(), 1))

@@ -2,13 +2,13 @@
 
 from speaker.features.serving.cases import MoveLimits
 from speaker.features.serving.damping import PERIOD, RecentFailures
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 
 VIP = "192.0.2.1"
 
 
 def fail(failures, node, successor, now):
-    failures.update({(node, VIP): NodeVerdict(VIP, node, Outcome.FAILS, "tester", 60, successor)}, now)
+    failures.update({(node, VIP): NodeVerdict(VIP, node, VerdictKind.FAILS, "tester", 60, successor)}, now)
 
 
 def test_the_third_move_is_the_last_for_ten_minutes():

@@ -13,7 +13,7 @@ from crier.inspect.port_clients import Port
 from crier.inspect.speaker_documents import FailedTest, SpeakerDocument
 from speaker.features.serving import feature
 from speaker.ipc.messages import AskForTests, FailingPorts, TcpPort
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 from tests.speaker.controlplane.builders import node
 from tests.speaker.features.serving.one_speaker import HTTP, VIP, OneSpeaker, fails
 from tests.speaker.features.serving.world import World
@@ -22,7 +22,7 @@ from tests.speaker.features.serving.world import World
 async def test_a_service_with_two_addresses_gets_one_event(autojump_clock, monkeypatch):
     addresses = ["192.0.2.1", "2001:db8::1"]
     plane = World().add("web", ips=addresses).planes["n1"]
-    verdicts = [NodeVerdict(each, "n0", Outcome.FAILS, "n1", 60, "n2") for each in addresses]
+    verdicts = [NodeVerdict(each, "n0", VerdictKind.FAILS, "n1", 60, "n2") for each in addresses]
     tester = Mock(plan_round=lambda *_: [Mock(syns={})], judge_round=lambda *_: list(verdicts))
     monkeypatch.setattr(feature, "Tester", lambda *_: tester)
     recorded = []
@@ -95,8 +95,8 @@ async def test_a_report_leads_to_a_verdict_and_an_event(autojump_clock):
     [
         (fails(successor="d"), 0),
         (fails(successor="c"), 1),
-        (replace(fails(), outcome=Outcome.SERVES), 0),
-        (replace(fails(), outcome=Outcome.RECOVERED), 0),
+        (replace(fails(), kind=VerdictKind.SERVES), 0),
+        (replace(fails(), kind=VerdictKind.RECOVERED), 0),
     ],
 )
 async def test_only_another_successor_causes_a_second_event(autojump_clock, monkeypatch, verdict, events):
@@ -134,7 +134,7 @@ async def test_only_a_speaker_with_a_current_view_gives_orders(autojump_clock, i
     speaker.replan(a=node("a", excluded=True))
     speaker.feature.handle_plan(speaker.plan, speaker.view)
     await speaker.run(3)
-    assert [each.outcome for each in speaker.verdicts] == [Outcome.ORDER] * is_current
+    assert [each.kind for each in speaker.verdicts] == [VerdictKind.ORDER] * is_current
 
 
 async def test_the_status_has_the_failures_that_this_speaker_has_found(monkeypatch):

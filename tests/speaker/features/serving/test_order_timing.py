@@ -7,11 +7,11 @@ from msgspec.structs import replace
 
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.serving.orders import OWNER_TIME, REQUEST_TIME, Orders
-from speaker.ipc.verdicts import NodeVerdict, Outcome
+from speaker.ipc.verdicts import NodeVerdict, VerdictKind
 from tests.speaker.controlplane.builders import node
 from tests.speaker.features.serving.one_speaker import VIP, OneSpeaker
 
-ORDER = NodeVerdict(VIP, "a", Outcome.ORDER, "d", REQUEST_TIME, "d", is_for_cordon=False)
+ORDER = NodeVerdict(VIP, "a", VerdictKind.ORDER, "d", REQUEST_TIME, "d", is_for_cordon=False)
 
 
 def see_exclusion(at):
@@ -52,7 +52,7 @@ def test_a_new_service_elsewhere_does_not_repeat_old_orders():
         (ORDER, 1, True),
         (ORDER, REQUEST_TIME, False),  # the API check is too old
         (replace(ORDER, node="c"), 1, False),
-        (replace(ORDER, outcome=Outcome.RECOVERED), 1, False),
+        (replace(ORDER, kind=VerdictKind.RECOVERED), 1, False),
     ],
 )
 def test_an_owner_without_the_api_obeys_only_its_own_orders(verdict, now, obeys):

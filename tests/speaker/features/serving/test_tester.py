@@ -8,10 +8,10 @@ from crier.inspect.move_tests import Tally
 from speaker.features.serving import tester
 from speaker.features.serving.tester import MAX_ROUNDS, RETEST_ROUNDS, TRIAL_SYNS
 from speaker.ipc.messages import FailingPorts
-from speaker.ipc.verdicts import Outcome
+from speaker.ipc.verdicts import VerdictKind
 from tests.speaker.features.serving.one_speaker import HTTP, HTTPS, OneSpeaker, fails
 
-MOVE = (Outcome.FAILS, "d")
+MOVE = (VerdictKind.FAILS, "d")
 
 
 class Rounds(OneSpeaker):
@@ -27,7 +27,7 @@ class Rounds(OneSpeaker):
         return self
 
     def run(self, rounds=1):
-        """Return the outcome and the successor of each round's verdict, or None."""
+        """Return the kind and the successor of each round's verdict, or None."""
         return [self._run_round() for _ in range(rounds)]
 
     def _run_round(self):
@@ -40,7 +40,7 @@ class Rounds(OneSpeaker):
             if node not in self.silent
         }
         verdicts = self.tester.judge_round(cases, tests, results, self.now)
-        return next(((each.outcome, each.successor) for each in verdicts), None)
+        return next(((each.kind, each.successor) for each in verdicts), None)
 
     @property
     def tested_nodes(self):
@@ -65,9 +65,9 @@ def test_a_verdict_is_repeated_at_once_and_then_renewed_without_syns_through_the
 @pytest.mark.parametrize(
     ("loss", "verdicts"),
     [
-        ({}, [(Outcome.RECOVERED, ""), None]),
+        ({}, [(VerdictKind.RECOVERED, ""), None]),
         ({"a": 0.5}, [None, MOVE]),
-        ({"a": 0.5, "c": 0.5, "d": 0.5}, [None, (Outcome.RECOVERED, "")]),
+        ({"a": 0.5, "c": 0.5, "d": 0.5}, [None, (VerdictKind.RECOVERED, "")]),
     ],
     ids=["it works again", "it still loses some", "the pods lose some"],
 )
@@ -82,7 +82,7 @@ def test_a_node_that_serves_nothing_has_not_recovered_because_the_others_fail_to
     speaker = Rounds()
     speaker.set_vip(fails())
     speaker.loss = dict.fromkeys("acd", 1.0)
-    assert speaker.report().run(2) == [None, (Outcome.FAILS, "")]
+    assert speaker.report().run(2) == [None, (VerdictKind.FAILS, "")]
 
 
 def test_a_vip_that_has_stayed_on_a_failing_node_moves_when_it_may():
@@ -95,9 +95,9 @@ def test_a_vip_that_has_stayed_on_a_failing_node_moves_when_it_may():
 def test_a_vip_that_has_failed_everywhere_gets_a_verdict_without_a_successor():
     speaker, earlier = Rounds(), (fails("c", "d", "a"), fails("d", "a", "c"))
     speaker.set_vip(*earlier)
-    assert speaker.report().run(8) == [None] * 7 + [(Outcome.FAILS, "")]  # the other tester leads
+    assert speaker.report().run(8) == [None] * 7 + [(VerdictKind.FAILS, "")]  # the other tester leads
     speaker.set_vip(*earlier, fails())
-    assert speaker.run() == [(Outcome.FAILS, "")]
+    assert speaker.run() == [(VerdictKind.FAILS, "")]
 
 
 def test_a_small_loss_is_never_certain_and_its_trial_ends():
@@ -150,18 +150,18 @@ def test_a_trial_does_not_go_on_when_the_vip_has_left_and_returned():
 
 
 @pytest.mark.parametrize(
-    ("members", "verdicts", "loss", "outcome"),
+    ("members", "verdicts", "loss", "kind"),
     [
-        ({"crashed": "a"}, (), {}, Outcome.SERVES),
+        ({"crashed": "a"}, (), {}, VerdictKind.SERVES),
         ({"crashed": "a"}, (), {"a": 1.0}, None),
-        ({"crashed": "a"}, (fails(),), {}, Outcome.RECOVERED),
+        ({"crashed": "a"}, (fails(),), {}, VerdictKind.RECOVERED),
         ({"away": "a"}, (), {}, None),
     ],
 )
-def test_only_a_crashed_node_is_told_that_its_vip_works(members, verdicts, loss, outcome):
+def test_only_a_crashed_node_is_told_that_its_vip_works(members, verdicts, loss, kind):
     speaker = Rounds()
     speaker.set_members(**members)
     speaker.set_vip(*verdicts)
     speaker.loss = loss
-    assert speaker.run() == [(outcome, "") if outcome else None]
+    assert speaker.run() == [(kind, "") if kind else None]
     assert speaker.tested_nodes == ["a"]
