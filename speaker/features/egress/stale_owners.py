@@ -4,7 +4,7 @@ The VIP's owner forwards each reply by the *claims*, the blocks of ports in the 
 its VIPs while its speaker restarts, but then learns no claim.  It is *stale* for a VIP if this node has got
 blocks of that VIP meanwhile, as for its first pod.  This speaker then sends the verdict `MUST_LEAVE`, and the
 VIP moves to a node with a speaker.  Connection persistence keeps the open connections, so a needless move
-costs little.
+costs little.  A node whose speaker is back keeps the VIP, because it reads the claims in a moment.
 
 A starting speaker cannot tell who knows the blocks that it inherits.  It takes each node without a speaker
 for stale, so a VIP also moves if the restarts of its owner and of a sending node overlap.
@@ -59,21 +59,21 @@ class StaleNodes:
         """Return the owners that are stale for their VIPs."""
         if not any(self._of_addresses.values()):
             return {}
-        restarting = {each.name for each in dataplane.member_statuses if _may_restart(each)}
+        without_speaker = {each.name for each in dataplane.member_statuses if _has_no_speaker(each)}
         return {
             address: status.owner
             for address, stale in self._of_addresses.items()
             for status in find_entries(dataplane.vip_statuses, str(address))
-            if status.owner in stale and status.owner in restarting
+            if status.owner in stale and status.owner in without_speaker
         }
 
 
-def _may_restart(member: MemberStatus) -> bool:
+def _has_no_speaker(member: MemberStatus) -> bool:
     """Return False for a failed node, which loses its VIPs anyway, and for a speaker that has only fallen
     silent.  If a firewall blocks its gossip, it still reads the Leases, and would get no verdict.
     """
     has_ended = member.stopping or member.crashed or member.state == "left" or not member.address
-    return member.reachable or (member.away and has_ended)
+    return member.away and has_ended
 
 
 def list_verdicts(

@@ -52,6 +52,13 @@ def test_an_owner_is_stale_from_a_claim_until_its_speaker_is_back():
     assert speaker.step(0b1, "", 110) is speaker.step(0b1, "b", 120) is None
 
 
+@pytest.mark.parametrize("without_program", ["", "b"])
+def test_a_vip_may_move_to_a_node_whose_speaker_has_just_returned(without_program):
+    stale = StaleNodes()
+    stale.update({VIP: 0b1}, {"b"}, 0)  # b counts as restarting until it has had time to read the Leases
+    assert stale.find_owners(make_dataplane(without_program=without_program)) == {}
+
+
 @pytest.mark.parametrize(("delay", "stale"), [(DETECTION_TIME - 0.1, "b"), (DETECTION_TIME, None)])
 def test_an_owner_that_stops_just_after_a_claim_may_have_missed_it(delay, stale):
     speaker = Speaker()
