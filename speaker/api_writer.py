@@ -33,7 +33,7 @@ class Writer(ABC):
 
     def __init__(self, api: Api, settings: Settings, on_error: Callable[[str], None]) -> None:
         """Create an idle writer.  `on_error` is called with the kind of each object that was not written."""
-        self._api = api
+        self._api, self._settings = api, settings
         self._node = settings.node_name
         self._namespace = settings.namespace
         self._wakeup = Wakeup()

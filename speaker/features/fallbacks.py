@@ -7,7 +7,7 @@ failed, too.  It must also work if its feature cannot be imported, so it imports
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -18,13 +18,13 @@ import trio
 from crier.kube import resources
 from crier.kube.errors import ApiError, NotFound
 from crier.kube.model import node_report, states
-from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_entry_report import SpeakerReport
 from crier.kube.model.node_facts import LAN_REPORT_ANNOTATION, NODE_ENTRY_REPORT_ANNOTATION
 from crier.ops.pacing import backoff_seconds
 from speaker.controlplane.feature import Context
 from speaker.installation import Installation
 from speaker.ipc.messages import ConnectionRules, MedBid, PublishBid, Successors
+from speaker.own_lease import annotate_lease
 
 if TYPE_CHECKING:
     from speaker.features.dynamic_pools.feature import DynamicPools
@@ -54,17 +54,19 @@ async def stop_forwarding(context: Context) -> None:
 
 async def withdraw_handovers(context: Context) -> None:
     context.send(Successors({}))
-    statuses = context.cluster.l2_statuses
+    statuses, namespace = context.cluster.l2_statuses, context.settings.namespace
     reports = (
         states.SAFE_HANDOVER_ANNOTATION,
         states.FAILED_TARGETS_ANNOTATION,
         states.UNANSWERED_ANNOTATION,
     )
+    resource, patch = resources.SERVICE_L2_STATUSES, {"metadata": {"annotations": dict.fromkeys(reports)}}
     await _wait_until(lambda: statuses.synced)
     for status in list(statuses.objects.values()):
         has_report = status.safe_handover_to or status.failed_targets or status.unanswered
         if has_report and status.node_label == context.settings.node_name:
-            await _annotate(context, resources.SERVICE_L2_STATUSES, status.name, dict.fromkeys(reports))
+            write = partial(context.api.patch, resource, status.name, patch, namespace=namespace)
+            await _keep_trying(context, resource, write)
 
 
 async def stop_snat(context: Context, *_needed: object) -> None:
@@ -116,20 +118,18 @@ async def _wait_until(condition: Callable[[], bool]) -> None:
 
 
 async def _annotate_lease(context: Context, annotation: str, value: str | None) -> None:
-    await _annotate(
-        context, resources.LEASES, speaker_object_name(context.settings.node_name), {annotation: value}
-    )
+    write = partial(annotate_lease, context.api, context.settings, {annotation: value})
+    await _keep_trying(context, resources.LEASES, write)
 
 
-async def _annotate(
-    context: Context, resource: resources.Resource, name: str, annotations: Mapping[str, str | None]
+async def _keep_trying(
+    context: Context, resource: resources.Resource, write: Callable[[], Awaitable[object]]
 ) -> None:
-    """Set annotations, or remove them with None.  Try until that succeeds, or the object is gone."""
-    patch = {"metadata": {"annotations": annotations}}
+    """Call `write` until it succeeds, or its object is gone."""
     for failures in count(1):
         try:
             with suppress(NotFound):
-                await context.api.patch(resource, name, patch, namespace=context.settings.namespace)
+                await write()
         except ApiError:
             context.count_api_error(resource.kind)
             await trio.sleep(backoff_seconds(failures))

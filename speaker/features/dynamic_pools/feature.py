@@ -22,7 +22,6 @@ from crier.election.cluster_state import ClusterView
 from crier.kube import resources
 from crier.kube.dynamic_state_watch import DynamicStateWatch
 from crier.kube.model.dynamic_pools import DynamicState, LanReport, LeaseResult, PoolReport, encode
-from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_facts import LAN_REPORT_ANNOTATION
 from crier.kube.model.pool import Pool, ResolvePools
 from crier.ops.pacing import Wakeup
@@ -32,6 +31,7 @@ from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.dynamic_pools.interfaces import find_lan_link
 from speaker.ipc.messages import LanLink
+from speaker.own_lease import annotate_lease
 
 
 class PoolOnLan(NamedTuple):
@@ -158,9 +158,7 @@ class _ReportWriter(Writer):
 
     async def write(self) -> float:
         """Patch the Lease if its report differs.  Return infinity: the next call needs a `wake`."""
-        name = speaker_object_name(self._node)
         lease = self._cluster.own_lease
         if lease is not None and self._wanted not in (None, lease.lan_report):
-            patch = {"metadata": {"annotations": {LAN_REPORT_ANNOTATION: self._wanted or None}}}
-            await self._api.patch(resources.LEASES, name, patch, namespace=self._namespace)
+            await annotate_lease(self._api, self._settings, {LAN_REPORT_ANNOTATION: self._wanted or None})
         return math.inf

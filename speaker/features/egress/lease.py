@@ -14,10 +14,10 @@ from typing import NamedTuple
 import trio
 
 from crier.kube import resources
-from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION, LAN_ADDRESSES_ANNOTATION, NodeFacts
 from speaker.api_writer import WATCH_TIMEOUT, Writer
 from speaker.controlplane.feature import Context
+from speaker.own_lease import annotate_lease
 
 
 class _Annotations(NamedTuple):
@@ -53,7 +53,6 @@ class ClaimsWriter(Writer):
 
     async def write(self) -> float:
         """Patch the Lease if it differs.  Return the time of the next check; infinity: only after `wake`."""
-        name = speaker_object_name(self._node)
         lease = self._cluster.own_lease
         wanted = self._wanted
         if lease is None or wanted is None:
@@ -71,7 +70,6 @@ class ClaimsWriter(Writer):
             EGRESS_PORTS_ANNOTATION: wanted.claims,
             LAN_ADDRESSES_ANNOTATION: wanted.lan_addresses or None,
         }
-        patch = {"metadata": {"annotations": annotations}}
-        await self._api.patch(resources.LEASES, name, patch, namespace=self._namespace)
+        await annotate_lease(self._api, self._settings, annotations)
         self._sent, self._watch_deadline = wanted, trio.current_time() + WATCH_TIMEOUT
         return self._watch_deadline

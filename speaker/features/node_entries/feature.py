@@ -23,8 +23,7 @@ from crier.kube import resources
 from crier.kube.model.addresses import Address, parse_valid_addresses
 from crier.kube.model.node import list_addresses
 from crier.kube.model.node_entry_report import MAX_LISTENING_PORTS, SpeakerReport
-from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NODE_ENTRY_REPORT_ANNOTATION
-from crier.kube.model.node_report import lease_document
+from crier.kube.model.node_facts import NODE_ENTRY_REPORT_ANNOTATION
 from crier.kube.model.pool import PoolIndex
 from crier.net.kube_proxy import kube_proxy_mode
 from crier.ops import logs
@@ -34,10 +33,10 @@ from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.node_entries.cilium import find_dropping_cilium
 from speaker.features.node_entries.listening_ports import ListeningPorts, read_listening_ports
+from speaker.own_lease import annotate_lease
 
 log = logs.get(__name__)
 
-FIELD_MANAGER: Final = "crier-node-entries"
 CHECK_INTERVAL: Final = 10.0
 """Seconds between two checks of kube-proxy's mode, the gateways and the listening ports."""
 CILIUM_INTERVAL: Final = 60.0
@@ -143,15 +142,8 @@ class ReportWriter(Writer):
     async def write(self) -> float:
         """Update the Lease's annotation; "" if no pool needs it.  Return the time of the next check."""
         self.report = report = str(await self._collect()) if self.is_needed else ""
-        # `published` is None without a Lease.  Server-side apply would create one, but another writer must do
-        # that: the controller must not see the Lease without that writer's annotations about the node.
-        published, node = self.read_published(), self._cluster.nodes.objects.get(self._node)
-        if node is not None and self.is_needed is not None and published not in (None, report):
-            annotations = {NODE_ENTRY_REPORT_ANNOTATION: report}
-            lease = lease_document(node.name, node.uid, {LABEL: LABEL_VALUE}, annotations)
-            await self._api.apply(
-                resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER
-            )
+        if self.is_needed is not None and self.read_published() not in (None, report):
+            await annotate_lease(self._api, self._settings, {NODE_ENTRY_REPORT_ANNOTATION: report})
         return trio.current_time() + CHECK_INTERVAL if report else inf
 
 

@@ -20,6 +20,7 @@ from crier.ops.clock import unix_time
 from speaker.api_writer import Writer
 from speaker.controlplane.feature import Context
 from speaker.features.pod_failover.lost_nodes import choose_nodes_to_report, update_report
+from speaker.own_lease import write_lease
 
 log = logs.get(__name__)
 
@@ -74,9 +75,7 @@ class NodeReportWriter(Writer):
             log.info("down_nodes_reported", nodes=sorted(down))
             lease = report_document(self._node, node.uid, down, unix_time(), is_chosen=is_chosen)
             try:
-                await self._api.apply(
-                    resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER
-                )
+                await write_lease(self._api, self._settings, lease, FIELD_MANAGER)
             finally:
                 self._api.close()
             self._written = node.uid, down, is_chosen
