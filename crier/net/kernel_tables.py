@@ -1,4 +1,4 @@
-"""Reads the kernel's routes, neighbors and TCP sockets, for the diagnosis of a node or of the user's machine.
+"""Reads the kernel's routes, neighbors and TCP sockets, on a node or on the user's machine.
 
 The readers raise OSError.  They may take a second, so call them in a thread.
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import socket
 import struct
-from collections.abc import Callable
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final, NamedTuple
@@ -65,7 +64,7 @@ def list_routes() -> list[Route]:
     names = dict(socket.if_nameindex())
     routes = []
     for family in _FAMILIES:
-        for route in dump_routes(family, RT_TABLE_MAIN, RTN_UNICAST, MAX_ENTRIES):
+        for route in dump_routes(family, MAX_ENTRIES, table=RT_TABLE_MAIN, kind=RTN_UNICAST):
             interface, gateway = route.hops[0]
             network = ip_network((route.destination, route.prefix))
             routes.append(
@@ -74,10 +73,16 @@ def list_routes() -> list[Route]:
     return routes
 
 
-def dump_routes(family: int, table: int, kind: int, most: int) -> list[RouteEntry]:
-    """Return at most `most` routes of one table.  `kind`: their type (RTN_...), or 0 for all types."""
-    wanted = encode_route_filter(family, table=table, kind=kind)
-    messages = read_table(ROUTING, GETROUTE, wanted, _has_family(family), most)
+def dump_routes(
+    family: int, most: int | None = None, prefix: int | None = None, **wanted: int
+) -> list[RouteEntry]:
+    """Return at most `most` routes.  `prefix`: only those of this length.  `wanted`: see `encode_route_filter`."""
+
+    def keep(route: bytes) -> bool:
+        # `struct rtmsg` begins with these two.  A kernel without IPv6 returns all other families.
+        return route[0] == family and prefix in (None, route[1])
+
+    messages = read_table(ROUTING, GETROUTE, encode_route_filter(family, **wanted), keep, most)
     return [route for message in messages if (route := decode_route(message.body))]
 
 
@@ -90,7 +95,7 @@ def check_default_gateways(ignored_protocol: int | None = None) -> dict[str, boo
     with suppress(OSError):
         failed = {ip_address(each).packed for each in list_neighbours(_UNRESOLVED)}
         for name, family in zip(("IPv4", "IPv6"), _FAMILIES, strict=True):
-            routes = dump_routes(family, 0, RTN_UNICAST, MAX_ENTRIES)
+            routes = dump_routes(family, MAX_ENTRIES, kind=RTN_UNICAST)
             # VPNs split the default route into two halves.
             defaults = (each for each in routes if each.prefix <= 1 and each.table != _CILIUM_PROXY_TABLE)
             hops = (hop for each in defaults if each.protocol != ignored_protocol for hop in each.hops)
@@ -137,8 +142,3 @@ def list_ipv6_only_sockets(protocol: int) -> set[int]:
 def _unmap(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
     """Return the IPv4 address of a client that a server on `::` sees as `::ffff:a.b.c.d`."""
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
-
-
-def _has_family(family: int) -> Callable[[bytes], bool]:
-    """Return a filter for entries of one family.  A kernel without IPv6 returns all other families."""
-    return lambda entry: entry[0] == family

@@ -109,8 +109,7 @@ def _encode_rule(rule: Rule) -> bytes:
 def list_routes(version: int, table: int) -> list[Route]:
     routes = []
     with suppress(FileNotFoundError):  # the table has never had a route
-        # Kind 0 means routes of all types.
-        for route in dump_routes(_FAMILIES[version], table, kind=0, most=MAX_ENTRIES):
+        for route in dump_routes(_FAMILIES[version], MAX_ENTRIES, table=table):
             ifindex, gateway = route.hops[0]
             destination = ip_network((route.destination, route.prefix))
             routes.append(

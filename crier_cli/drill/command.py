@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import trio
 
 from crier.inspect.cluster import ClusterState
+from crier.inspect.kernel_routes import read_routes
 from crier.inspect.local_probe import ClientLocation
 from crier.inspect.reader import ReadOptions
 from crier.ops.lifecycle import stop_on_signal
@@ -33,7 +34,6 @@ from crier_cli.verify.objects import LIFETIME
 from crier_cli.verify.stage import Stage
 from crier_cli.why.client_location import Machine, find_location
 from crier_cli.why.local_probes import find_source
-from speaker.controlplane.pages.kernel_routes import read_routes
 
 MAX_WAIT: Final = 1800
 

@@ -17,10 +17,10 @@ from typing import Final
 import msgspec
 import trio
 
+from crier.inspect.kernel_routes import find_route, parse_routes, read_routes
 from crier.net.lan_client import LanAttempt, LanClient
 from crier_cli.verify.backend import GREETING, exit_on_sigterm
 from crier_cli.verify.reports import Report, VipReport
-from speaker.controlplane.pages.kernel_routes import find_route, parse_routes, read_routes
 
 PORT: Final = 80
 REPORT_INTERVAL: Final = 1.0

@@ -26,6 +26,7 @@ from msgspec.structs import replace as replace_fields
 
 from crier.diagnosis.observer import is_off_subnet, parse_address_or_none
 from crier.inspect.cluster import ClusterState
+from crier.inspect.kernel_routes import read_routes
 from crier.inspect.lan_document import MAX_PORTS, SYNS, LanConnection
 from crier.inspect.local_probe import REACH_APPLICATION, Answer, ClientLocation, LocalProbe
 from crier.inspect.port_ranges import find_on_demand_ports, sort_main_ports_first
@@ -39,7 +40,6 @@ from crier_cli.common.command import Command
 from crier_cli.common.flags import may_test_as_client
 from crier_cli.common.progress import waiting_for
 from crier_cli.why.client_location import Machine, find_location
-from speaker.controlplane.pages.kernel_routes import read_routes
 
 SYNS_PER_PORT: Final = 12
 """Number of raw SYNs for each port.  Speakers with `--balance` pass each SYN to a random node, so fewer

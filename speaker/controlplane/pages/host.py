@@ -18,6 +18,7 @@ from typing import Final, TypeAlias
 import trio
 from msgspec.structs import replace
 
+from crier.inspect.kernel_routes import read_routes
 from crier.inspect.speaker_documents import (
     HostDocument,
     KernelRoute,
@@ -34,7 +35,6 @@ from crier.ops.clock import unix_time
 from crier.ops.settings.flags import SettingsError
 from speaker.controlplane.cluster.gossip_peers import GossipPeer
 from speaker.controlplane.pages import path_check
-from speaker.controlplane.pages.kernel_routes import read_routes
 from speaker.excluded_interfaces import read_patterns_in_child
 from speaker.installation import Installation
 from speaker.ipc.messages import MemberPinged, MemberStatus, NodeAddresses, PingMember

@@ -16,17 +16,9 @@ from itertools import product
 from typing import Final, NamedTuple
 
 from crier.net import bpf
-from crier.net.netlink import ROUTING, BadNetlink, dump, open_filtering_socket
-from crier.net.rtnetlink import (
-    DELROUTE,
-    GETROUTE,
-    NEWROUTE,
-    RT_TABLE_MAIN,
-    RTN_UNICAST,
-    RouteEntry,
-    decode_route,
-    encode_route_filter,
-)
+from crier.net.kernel_tables import dump_routes
+from crier.net.netlink import BadNetlink
+from crier.net.rtnetlink import DELROUTE, NEWROUTE, RT_TABLE_MAIN, RTN_UNICAST, RouteEntry
 from speaker.dataplane.l2.links import Subnet
 
 _PROTOCOLS: Final = (2, 3, 4, 9, 16)
@@ -69,9 +61,5 @@ def read_routes() -> KernelRoutes:
 
 
 def _dump_routes() -> Iterator[RouteEntry]:
-    with open_filtering_socket(ROUTING) as kernel:
-        for family, protocol in product((socket.AF_INET, socket.AF_INET6), _PROTOCOLS):
-            wanted = encode_route_filter(family, protocol=protocol, kind=RTN_UNICAST)
-            for message in dump(kernel, GETROUTE, wanted):
-                if (route := decode_route(message.body)) is not None:
-                    yield route
+    for family, protocol in product((socket.AF_INET, socket.AF_INET6), _PROTOCOLS):
+        yield from dump_routes(family, protocol=protocol, kind=RTN_UNICAST)

@@ -15,6 +15,7 @@ from typing import Final
 
 from crier.kube.model.address_ranges import PREFIX_LENGTH
 from crier.net import netlink, rtnetlink
+from crier.net.kernel_tables import dump_routes
 from speaker.features.lan_prefix.evidence import (
     InterfaceAddress,
     InterfacePrefixes,
@@ -66,19 +67,16 @@ class PrefixReader:
 
     def _read_routes(self, protocol: int) -> Iterator[IPv6Network]:
         """Yield the on-link /64 routes of one protocol, from any table."""
-        wanted = rtnetlink.encode_route_filter(socket.AF_INET6, protocol=protocol, interface=self._index)
-        messages = netlink.read_table(netlink.ROUTING, rtnetlink.GETROUTE, wanted, _is_to_prefix, MAX_ENTRIES)
-        for message in messages:
-            if (route := rtnetlink.decode_route(message.body)) is not None and route.is_on_link:
+        routes = dump_routes(
+            socket.AF_INET6, MAX_ENTRIES, PREFIX_LENGTH, protocol=protocol, interface=self._index
+        )
+        for route in routes:
+            if route.is_on_link:
                 yield IPv6Network((route.destination, PREFIX_LENGTH))
 
 
 def _is_ipv6(body: bytes) -> bool:
     return body[0] == socket.AF_INET6  # a kernel without IPv6 returns all other families
-
-
-def _is_to_prefix(route: bytes) -> bool:
-    return _is_ipv6(route) and route[1] == PREFIX_LENGTH  # `struct rtmsg` begins with these two
 
 
 def solicit_routers(link: LanLink) -> None:

@@ -11,10 +11,10 @@ from ipaddress import ip_network
 
 import pytest
 
+from crier.inspect.kernel_routes import MAX_ROUTES, read_routes, select_routes
 from crier.inspect.speaker_documents import KernelRoute
 from crier.net import kernel_tables
 from crier.net.kernel_tables import Route
-from speaker.controlplane.pages.kernel_routes import MAX_ROUTES, read_routes, select_routes
 
 
 def route(network: str, gateway: str = "") -> Route:
