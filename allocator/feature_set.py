@@ -1,4 +1,14 @@
-"""Calls the hooks of the controller's optional features.  No feature's exception passes through here."""
+"""Calls the hooks of the controller's optional features.  No feature's exception passes through here.
+
+The controller's Deployment can have several *replicas*, of which only the elected leader writes.  After each
+change of the cluster, the leader runs a *pass*: it gives the changed Services their addresses and nodes.
+
+- `PassFeatures` has the features that take part in each pass, such as dynamic pools.  They run only in the
+  leader.  While one has failed, its *fallback* gets its calls.
+- `ReplicaFeatures` has those that run in every replica, such as the status page.
+
+Each feature has a *runner*, which replaces its instance after an exception (`crier/ops/feature_runner.py`).
+"""
 
 from __future__ import annotations
 
@@ -27,13 +37,15 @@ T = TypeVar("T")
 
 
 class _PassRunner(FeatureRunner[PassFeature]):
+    """Keeps an instance of a `PassFeature` running, and has its fallback."""
+
     def __init__(
         self, entry: InPass, context: PassContext, pools: Mapping[str, PoolObject], failures: Failures
     ) -> None:
         super().__init__(entry.name, entry.safe_state, failures)
         self._entry, self._context, self._pools = entry, context, pools
         self.fallback = entry.fallback(context)
-        self.in_pass: PassFeature | None = None
+        self.instance_in_pass: PassFeature | None = None
         """The instance with which the present pass has begun.  A newer one must wait for the next pass."""
         self.load()
 
@@ -51,7 +63,7 @@ class _PassRunner(FeatureRunner[PassFeature]):
         self._context.request_pass()
 
     def call_or_fall_back(self, hook: Callable[[PassFeature], T]) -> T:
-        if self.feature is not None and self.feature is self.in_pass:
+        if self.feature is not None and self.feature is self.instance_in_pass:
             with self.contain():
                 return hook(self.feature)
         return hook(self.fallback)
@@ -66,20 +78,21 @@ class PassFeatures:
     def __init__(self, context: PassContext, pools: Mapping[str, PoolObject], failures: Failures) -> None:
         entries = (entry for entry in feature_list.FEATURES if isinstance(entry, InPass))
         self._runners = [_PassRunner(entry, context, pools, failures) for entry in entries]
-        self._has_changed = False
+        self._has_new_instances = False
+        """True if a feature has failed or returned since the last pass.  It must then see all Services."""
         self._generation = 0
-        """Counts the passes before which a feature has failed or returned."""
+        """Counts these passes.  It is in `pool_inputs`, so the controller resolves the pools again."""
 
     async def start(self, nursery: trio.Nursery) -> None:
         for runner in self._runners:
             await nursery.start(runner.run)
 
     def begin_pass(self) -> None:
-        """Choose the instances for a pass.  If they are others, `pool_inputs` makes it read everything."""
-        self._has_changed = any(each.feature is not each.in_pass for each in self._runners)
-        self._generation += self._has_changed
+        """Choose the instances that get all calls of this pass, because a pass must not mix two."""
+        self._has_new_instances = any(each.feature is not each.instance_in_pass for each in self._runners)
+        self._generation += self._has_new_instances
         for runner in self._runners:
-            runner.in_pass = runner.feature
+            runner.instance_in_pass = runner.feature
 
     def _call_all(self, hook: Callable[[PassFeature], T]) -> list[T]:
         return [runner.call_or_fall_back(hook) for runner in self._runners]
@@ -99,7 +112,7 @@ class PassFeatures:
     def finish_pass(
         self, services: Mapping[str, Service], changed: Collection[str], now: float
     ) -> list[ServiceEvent]:
-        keys = {*changed, *services} if self._has_changed else changed
+        keys = {*changed, *services} if self._has_new_instances else changed
         return list(chain(*self._call_all(lambda feature: list(feature.finish_pass(services, keys, now)))))
 
     @property
@@ -111,6 +124,8 @@ class PassFeatures:
 
 
 class _ReplicaRunner(FeatureRunner[ReplicaFeature]):
+    """Keeps an instance of a `ReplicaFeature` running, and passes it the HTTP requests for its paths."""
+
     leadership: Leadership
     """Set before `run`."""
 

@@ -76,7 +76,7 @@ def list_routes() -> list[Route]:
 def dump_routes(
     family: int, most: int | None = None, prefix: int | None = None, **wanted: int
 ) -> list[RouteEntry]:
-    """Return at most `most` routes.  `prefix`: only those of this length.  `wanted`: see `encode_route_filter`."""
+    """Return at most `most` routes, with this prefix length and these arguments of `encode_route_filter`."""
 
     def keep(route: bytes) -> bool:
         # `struct rtmsg` begins with these two.  A kernel without IPv6 returns all other families.
