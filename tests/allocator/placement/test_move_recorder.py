@@ -55,7 +55,7 @@ def test_the_reason_outlasts_a_time_without_pods(world: World) -> None:
     world.report_owner("web", "node-2", takeover_reason="power")
     world.report_owner("web")
     world.wait(300.0)
-    world.report_owner("web", "node-3", takeover_reason="no other host has it")
+    world.report_owner("web", "node-3", takeover_reason="new address")
     world.wait(SETTLE_DELAY)
     assert history(world) == ["node-1 node-3: power"]
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import pytest
 
+from crier.election.move_causes import NO_OTHER_OWNER
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.conflicts import MAX_PROBE_DELAY
 from speaker.dataplane.ownership.decision import SLOW_START_TIME, TURN_TIMEOUT
@@ -16,7 +17,7 @@ from speaker.dataplane.ownership.effects import SendProbe, StopResponding
 from speaker.dataplane.ownership.record import UNKNOWN_VIP_TTL
 from speaker.dataplane.ownership.timers import LONG_AGO
 from speaker.settings import ConflictPolicy
-from tests.speaker.dataplane.ownership.one_speaker import STARTS, Node, vip_entry
+from tests.speaker.dataplane.ownership.one_speaker import STARTS, Node, event_reasons, vip_entry
 from tests.speaker.ownership_helpers import METALLB, OTHER_HOST, SPEAKER_B, VIP, actions, events
 
 PROBE_TIME = 0.6
@@ -74,3 +75,22 @@ def test_a_reply_of_a_speaker_without_records_is_no_address_conflict():
     assert actions(node.set_candidates("abcd")) == [SendProbe(VIP, None)]
     effects = node.receive_arp(SPEAKER_B)
     assert (actions(effects), events(effects)) == ([STARTS], [("took_over", "")])
+
+
+@pytest.mark.parametrize("policy", ConflictPolicy)
+def test_the_reason_tells_a_new_address_from_one_that_all_speakers_had_left(policy):
+    """The history recognizes a total outage by `NO_OTHER_OWNER`.  With `yield`, both starts have probes."""
+    node = Node("a", probe_time=PROBE_TIME, policy=policy)
+    assert event_reasons(node.set_candidates("abcd") + node.wait(60)) == "new address"
+
+    node.ownership = Ownership("a", has_gossip=True, probe_time=PROBE_TIME, policy=policy)
+    effects = node.set_reachable("abcd") + node.set_candidates("abcd")
+    effects += node.ownership.handle_first_contact(node.now) + node.wait(60)
+    assert event_reasons(effects) == NO_OTHER_OWNER
+
+
+def test_the_reason_says_that_the_other_host_has_gone():
+    node = Node("a", probe_time=PROBE_TIME, policy=ConflictPolicy.YIELD)
+    node.set_candidates("abcd")
+    node.receive_arp(OTHER_HOST)
+    assert event_reasons(node.wait(60)) == "the other host has gone"
