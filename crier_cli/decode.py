@@ -104,7 +104,6 @@ class _CaptureReader:
         self._shown_gossip = self._unreadable_gossip = 0
         self._lacks_vlan_tags = False
         self._other_packets = self._invalid_frames = self._foreign_frames = 0
-        self._no_scapy: dissect.NoScapy | None = None
 
     def add(self, frame: pcap.Frame) -> None:
         self._start, self._end = min(self._start, frame.time), max(self._end, frame.time)
@@ -124,14 +123,7 @@ class _CaptureReader:
     def _add_neighbor_frame(self, frame: pcap.Frame, vni: int | None = None) -> None:
         self.has_neighbor_frames = True
         self._lacks_vlan_tags |= frame.link == pcap.SLL2
-        if self._no_scapy:
-            return
-        try:
-            sighting = dissect.dissect(frame, vni)
-        except dissect.NoScapy as problem:
-            self._no_scapy = problem
-            return
-        if sighting:
+        if sighting := dissect.dissect(frame, vni):
             self._history.add(sighting)
         else:
             self._invalid_frames += 1
@@ -179,8 +171,6 @@ class _CaptureReader:
             notes.append(
                 "`tcpdump -i any` omits VLAN tags; on a trunk, confirm the conflict with -i INTERFACE"
             )
-        if self._no_scapy:
-            notes.append(str(self._no_scapy))
         if not (self.has_neighbor_frames or self._shown_gossip or self._unreadable_gossip):
             notes.append(
                 f"no ARP or NDP frames, and no gossip on port {DEFAULT_PORT}; --port selects another"

@@ -23,8 +23,8 @@ _HOP_LIMIT: Final = 255
 ROUTER, SOLICITED, OVERRIDE = 0x80, 0x40, 0x20
 """Bits in the first byte of an advertisement's flags."""
 
-_SOURCE_LINK_LAYER: Final = 1
-_TARGET_LINK_LAYER: Final = 2
+SOURCE_LINK_LAYER: Final = 1
+TARGET_LINK_LAYER: Final = 2
 
 # Ethernet, then IPv6: version to flow label, payload length, next header, hop limit, source, destination;
 # then ICMPv6: type, code, checksum, flags (reserved in a solicitation), target.
@@ -75,12 +75,12 @@ def decode(frame: bytes) -> Neighbour:
     message = frame[_ICMP : _ICMP + length]
     _check_message(message, source, destination, code, target)
     if kind == NEIGHBOUR_SOLICITATION:
-        link_layer = _option(message, _SOURCE_LINK_LAYER)
+        link_layer = find_link_layer(message, SOURCE_LINK_LAYER)
         if source == _UNSPECIFIED and (destination != solicited_node(target) or link_layer is not None):
             raise BadFrame("unspecified source, but not duplicate address detection")
         return NeighbourSolicitation(ether_destination, ether_source, source, destination, target, link_layer)
     if kind == NEIGHBOUR_ADVERTISEMENT:
-        link_layer = _option(message, _TARGET_LINK_LAYER)
+        link_layer = find_link_layer(message, TARGET_LINK_LAYER)
         # An IPv6 multicast address begins with 0xFF.
         if destination[0] == 0xFF and flags & SOLICITED:
             raise BadFrame("a solicited advertisement to a multicast address")
@@ -100,7 +100,7 @@ def _check_message(message: bytes, source: bytes, destination: bytes, code: int,
         raise BadFrame("target is multicast")
 
 
-def _option(message: bytes, wanted: int) -> bytes | None:
+def find_link_layer(message: bytes, wanted: int) -> bytes | None:
     """Return the first link-layer address of this type among the options (section 4.6).
 
     Raises BadFrame if an option is invalid.
@@ -152,7 +152,7 @@ def template(mac: bytes, target: bytes, flags: int, owner: bytes = b"") -> Templ
     Their source is `target`, as in the kernel's advertisements, because some tools and filters compare them.
     """
     # An option's length counts units of 8 bytes.  The 2 below is the checksum, and 6 << 28 the IP version.
-    after = bytes((flags, 0, 0, 0)) + target + bytes((_TARGET_LINK_LAYER, 1)) + (owner or mac)
+    after = bytes((flags, 0, 0, 0)) + target + bytes((TARGET_LINK_LAYER, 1)) + (owner or mac)
     length = len(_KIND) + 2 + len(after)
     head = struct.pack("!HIHBB", _ETHERTYPE, 6 << 28, length, ICMPV6, _HOP_LIMIT)
     total = _pseudo_header_sum(target, _UNSPECIFIED, length) + add_words(_KIND) + add_words(after)
@@ -183,7 +183,7 @@ def solicit(mac: bytes, source: bytes, target: bytes, receiver: bytes = b"") -> 
 
     `receiver` is the MAC address of the receiver.  If it is empty, the multicast group gets the message.
     """
-    frame = _solicit(mac, target, source, bytes((_SOURCE_LINK_LAYER, 1)) + mac)
+    frame = _solicit(mac, target, source, bytes((SOURCE_LINK_LAYER, 1)) + mac)
     return receiver + frame[len(receiver) :]
 
 

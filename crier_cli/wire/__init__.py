@@ -1,7 +1,7 @@
 """Captures and explains ARP and NDP frames, for `crier drill` and `crier decode`.
 
-No other part of the command imports scapy.  This one does so at the first use, because the import takes a
-second, and because Crier's image has no scapy.
+No other part of the command imports scapy.  `live.py` does so when a capture starts, because the import takes
+a second, and because Crier's image has no scapy.
 """
 
 from crier_cli.wire.dissect import dissect_ethernet

@@ -11,7 +11,9 @@ import heapq
 import itertools
 from collections import deque
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from crier_cli.wire.dissect import Sighting
 from crier_cli.wire.frames import NeighborFrame
@@ -25,7 +27,7 @@ MAX_REORDERED: Final = 10_000
 MAX_INTERFACES: Final = 10_000
 
 
-class Lan(NamedTuple):
+class Lan(Struct, frozen=True, gc=False):
     """A broadcast domain: VLAN tags, or else the number of an interface or a VXLAN network."""
 
     vlans: tuple[int, ...] = ()

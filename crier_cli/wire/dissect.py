@@ -1,20 +1,20 @@
-"""Decodes captured ARP and NDP frames with scapy.
+"""Decodes captured ARP and NDP frames.
 
-scapy is too slow for each packet of a large capture.  So `is_neighbor_frame` selects the frames by a few
-bytes, and repeated headers and messages come from a cache.
+It accepts more than the speaker's decoders do, because a capture must show what hosts have really sent, and
+has no valid checksum where a network card computes it.
 """
 
 from __future__ import annotations
 
-import importlib
-import logging
 import socket
-import warnings
-from functools import cache, lru_cache
-from typing import Final, Literal, NamedTuple, TypeAlias
+import struct
+from typing import Final, Literal, TypeAlias
 
-from crier.net.ethernet import ETH_P_ARP, ETH_P_IPV6
-from crier.net.ndp import NEIGHBOUR_ADVERTISEMENT, NEIGHBOUR_SOLICITATION
+from msgspec import Struct
+
+from crier.net import ndp
+from crier.net.arp import Operation
+from crier.net.ethernet import ETH_P_ARP, ETH_P_IPV6, BadFrame, render_mac
 from crier_cli.wire.frames import Kind, NeighborFrame
 from memberlist.cli import pcap
 
@@ -25,20 +25,24 @@ MAX_FRAME_SIZE: Final = 256
 VXLAN_PORTS: Final = (4789, 8472)
 """The port of RFC 7348, and the default of Linux."""
 _VXLAN_HEADER_SIZE, _VXLAN_HAS_VNI = 8, 0x08
-_CACHED: Final = 16_384
-_ARP_SIZE, _IPV6_HEADER_SIZE, _NDP_SIZE, _VLAN_TAG_SIZE = 28, 40, 24, 4
-_NEXT_HEADER_OFFSET: Final = 6
-_ARP_REQUEST, _ARP_REPLY = 1, 2
+_ARP: Final = struct.Struct("!6sH6s4s6x4s")
+"""Types and lengths, operation, the sender's MAC and IP address, and the target's IP address."""
+_ARP_FOR_IPV4: Final = (bytes.fromhex("0001 0800 06 04"), bytes.fromhex("0006 0800 06 04"))
+"""Ethernet or IEEE 802, IPv4, and addresses of 6 and 4 bytes."""
+_NDP: Final = struct.Struct("!4xH2x16s16sB3xB3x16s")
+"""IPv6: payload length, source and destination.  ICMPv6: type, flags and target."""
+_SLL: Final = struct.Struct("!H4x6s")
+"""Packet type and source."""
+_SLL2: Final = struct.Struct("!4xI2xBx6s")
+"""Interface, packet type and source."""
+_IPV6_HEADER_SIZE, _NEXT_HEADER_OFFSET, _VLAN_TAG_SIZE, _VLAN_ID = 40, 6, 4, 0x0FFF
+_NEIGHBOR_MESSAGES: Final = (ndp.NEIGHBOUR_SOLICITATION, ndp.NEIGHBOUR_ADVERTISEMENT)
 _PACKET_OUTGOING: Final = 4
 
 Direction: TypeAlias = Literal["in", "out", "unknown"]
 
 
-class NoScapy(Exception):
-    """scapy is not installed.  The text says what to do."""
-
-
-class Sighting(NamedTuple):
+class Sighting(Struct, frozen=True, gc=False):
     """A frame, and where the capture has seen it."""
 
     frame: NeighborFrame
@@ -51,16 +55,15 @@ class Sighting(NamedTuple):
     """The VXLAN network that has carried the frame."""
 
 
-class _LinkHeader(NamedTuple):
+class _LinkHeader(Struct, frozen=True, gc=False):
     """What an Ethernet header, or the cooked header of `tcpdump -i any`, says."""
 
     source_mac: str
-    vlans: tuple[int, ...]
     interface: int | None
     direction: Direction
 
 
-class _Message(NamedTuple):
+class _Message(Struct, frozen=True, gc=False):
     """The fields of `NeighborFrame` that come from ARP or NDP.  NDP may omit the MAC address."""
 
     kind: Kind
@@ -69,28 +72,14 @@ class _Message(NamedTuple):
     requester: str = ""
 
 
-@cache
-def load_scapy() -> None:
-    """Import scapy, without its warnings about this machine's interfaces and ciphers.  Raises NoScapy."""
-    logging.getLogger("scapy").setLevel(logging.CRITICAL)
-    try:
-        with warnings.catch_warnings(action="ignore"):
-            importlib.import_module("scapy.layers.inet6")
-    except ImportError:
-        raise NoScapy(
-            "ARP and NDP frames need scapy, which Crier's image does not include: "
-            "run crier on your own machine, or `pip install scapy`"
-        ) from None
-
-
 def is_neighbor_frame(captured: pcap.Frame) -> bool:
-    """Return whether a frame has ARP, or a neighbor solicitation or advertisement.  Needs no scapy."""
+    """Return whether a frame has ARP, or a neighbor solicitation or advertisement."""
     if captured.link not in pcap.LINK_HEADERS:
         return False
     ethertype, packet = pcap.split_network_layer(captured.data, captured.link)
     if ethertype == ETHERTYPE_IPV6 and len(packet) > _IPV6_HEADER_SIZE:
         is_icmp = packet[_NEXT_HEADER_OFFSET] == socket.IPPROTO_ICMPV6
-        return is_icmp and packet[_IPV6_HEADER_SIZE] in (NEIGHBOUR_SOLICITATION, NEIGHBOUR_ADVERTISEMENT)
+        return is_icmp and packet[_IPV6_HEADER_SIZE] in _NEIGHBOR_MESSAGES
     return ethertype == ETHERTYPE_ARP
 
 
@@ -104,93 +93,88 @@ def unwrap_vxlan(datagram: pcap.Datagram) -> tuple[pcap.Frame, int] | None:
 
 
 def dissect_ethernet(at: float, data: bytes) -> NeighborFrame | None:
-    """Decode an Ethernet frame.  Return None unless it is valid ARP or NDP.  Raises NoScapy."""
+    """Decode an Ethernet frame.  Return None unless it is valid ARP or NDP."""
     captured = pcap.Frame(at, data, pcap.ETHERNET)
     sighting = dissect(captured) if is_neighbor_frame(captured) else None
     return sighting.frame if sighting else None
 
 
 def dissect(captured: pcap.Frame, vni: int | None = None) -> Sighting | None:
-    """Decode a frame that `is_neighbor_frame`.  Return None if it is cut off or invalid.  Raises NoScapy."""
-    load_scapy()
+    """Decode a frame that `is_neighbor_frame`.  Return None if it is cut off or invalid."""
     data = captured.data[:MAX_FRAME_SIZE]
     ethertype, packet = pcap.split_network_layer(data, captured.link)
     header = data[: len(data) - len(packet)]
     if ethertype == ETHERTYPE_ARP:
-        packet = packet[:_ARP_SIZE]
+        packet = packet[: _ARP.size]
         message = _dissect_arp(packet)
     else:
         message = _dissect_ndp(packet)
     if message is None:
         return None
-    link = _dissect_link_header(header, captured.link, captured.interface)
-    kind, address, mac, requester = message
+    link, vlans = _dissect_link_header(captured), _read_vlans(header, captured.link)
+    mac = message.mac or link.source_mac
     frame = NeighborFrame(
-        captured.time, kind, address, mac or link.source_mac, link.source_mac, requester, link.vlans
+        captured.time, message.kind, message.address, mac, link.source_mac, message.requester, vlans
     )
     return Sighting(frame, packet, link.interface if vni is None else None, link.direction, vni)
 
 
-@lru_cache(_CACHED)
-def _dissect_link_header(header: bytes, link: int, interface: int) -> _LinkHeader:
-    from scapy.layers.l2 import CookedLinux, CookedLinuxV2, Dot1Q, Ether
+def _dissect_link_header(captured: pcap.Frame) -> _LinkHeader:
+    if captured.link == pcap.ETHERNET:
+        return _LinkHeader(render_mac(captured.data[6:12]), captured.interface, "unknown")
+    if captured.link == pcap.SLL:
+        interface, (packet_type, source) = None, _SLL.unpack_from(captured.data)
+    else:
+        interface, packet_type, source = _SLL2.unpack_from(captured.data)
+    return _LinkHeader(render_mac(source), interface, "out" if packet_type == _PACKET_OUTGOING else "in")
 
+
+def _read_vlans(header: bytes, link: int) -> tuple[int, ...]:
     _, size = pcap.LINK_HEADERS[link]
-    tags = (Dot1Q(header[at : at + _VLAN_TAG_SIZE]) for at in range(size, len(header), _VLAN_TAG_SIZE))
-    vlans = tuple(tag.vlan for tag in tags if tag.vlan)  # a tag with ID 0 only carries a priority
-    if link == pcap.ETHERNET:
-        return _LinkHeader(Ether(header[:size]).src, vlans, interface, "unknown")
-    cooked = CookedLinux(header[:size]) if link == pcap.SLL else CookedLinuxV2(header[:size])
-    direction: Direction = "out" if cooked.pkttype == _PACKET_OUTGOING else "in"
-    return _LinkHeader(cooked.src[:6].hex(":"), vlans, cooked.fields.get("ifindex"), direction)
+    vlans: tuple[int, ...] = ()
+    for at in range(size, len(header), _VLAN_TAG_SIZE):
+        if vlan := int.from_bytes(header[at : at + 2]) & _VLAN_ID:  # a tag with ID 0 only carries a priority
+            vlans += (vlan,)
+    return vlans
 
 
-@lru_cache(_CACHED)
-def _read_arp(packet: bytes) -> tuple[int, str, str, str]:
-    """Return the operation, the sender's MAC and IP address, and the target's IP address."""
-    from scapy.layers.l2 import ARP
-
-    arp = ARP(b"\x00\x01" + packet[2:])
-    return arp.op, arp.hwsrc, arp.psrc, arp.pdst
-
-
-@lru_cache(_CACHED)
 def _dissect_arp(packet: bytes) -> _Message | None:
-    # Only Ethernet or IEEE 802, IPv4, and addresses of 6 and 4 bytes.  scapy would trust any lengths.
-    if len(packet) < _ARP_SIZE or packet[:6].hex() not in ("000108000604", "000608000604"):
+    if len(packet) < _ARP.size:
         return None
-    # A LAN has few hosts, but many pairs of them.  So the cache gets the sender and the target separately.
-    header, sender, target = packet[:8], packet[8:18], packet[18:]
-    operation, mac, sender_ip, _ = _read_arp(header + sender + bytes(len(target)))
-    *_, target_ip = _read_arp(header + bytes(len(sender)) + target)
-    if operation not in (_ARP_REQUEST, _ARP_REPLY):
+    types, operation, sender_mac, sender, target = _ARP.unpack(packet)
+    is_reply = operation == Operation.REPLY
+    if types not in _ARP_FOR_IPV4 or not (is_reply or operation == Operation.REQUEST):
         return None
-    if operation == _ARP_REQUEST and sender_ip == "0.0.0.0":
+    mac, sender_ip, target_ip = render_mac(sender_mac), socket.inet_ntoa(sender), socket.inet_ntoa(target)
+    if not is_reply and sender_ip == "0.0.0.0":
         return _Message("probe", target_ip, mac, sender_ip)
     if sender_ip == target_ip:
         return _Message("announcement", sender_ip, mac)
-    if operation == _ARP_REPLY:
+    if is_reply:
         return _Message("reply", sender_ip, mac, target_ip)
     return _Message("request", target_ip, mac, sender_ip)
 
 
-@lru_cache(_CACHED)
 def _dissect_ndp(packet: bytes) -> _Message | None:
-    from scapy.layers import inet6
-
-    if len(packet) < _IPV6_HEADER_SIZE + _NDP_SIZE:
+    if len(packet) < _NDP.size:
         return None
-    ip = inet6.IPv6(packet)
+    length, source, destination, kind, flags, target = _NDP.unpack_from(packet)
     # Without its option, a stand-in's advertisement would seem to claim the address for the stand-in.
-    if not _NDP_SIZE <= ip.plen <= len(packet) - _IPV6_HEADER_SIZE:
+    if not _NDP.size <= _IPV6_HEADER_SIZE + length <= len(packet):
         return None
-    ndp = ip.payload
-    if isinstance(ndp, inet6.ICMPv6ND_NS):
-        option = ndp.getlayer(inet6.ICMPv6NDOptSrcLLAddr)
-        mac = option.fields.get("lladdr", "") if option else ""
-        return _Message("probe" if ip.src == "::" else "request", ndp.tgt, mac, ip.src)
-    if isinstance(ndp, inet6.ICMPv6ND_NA):
-        option = ndp.getlayer(inet6.ICMPv6NDOptDstLLAddr)
-        mac = option.fields.get("lladdr", "") if option else ""
-        return _Message("reply", ndp.tgt, mac, ip.dst) if ndp.S else _Message("announcement", ndp.tgt, mac)
-    return None
+    is_request = kind == ndp.NEIGHBOUR_SOLICITATION
+    option = ndp.SOURCE_LINK_LAYER if is_request else ndp.TARGET_LINK_LAYER
+    try:
+        link_layer = ndp.find_link_layer(packet[_IPV6_HEADER_SIZE : _IPV6_HEADER_SIZE + length], option)
+    except BadFrame:
+        return None
+    address, mac = _render_ipv6(target), render_mac(link_layer or b"")
+    if is_request:
+        return _Message("request" if any(source) else "probe", address, mac, _render_ipv6(source))
+    if flags & ndp.SOLICITED:
+        return _Message("reply", address, mac, _render_ipv6(destination))
+    return _Message("announcement", address, mac)
+
+
+def _render_ipv6(address: bytes) -> str:
+    return socket.inet_ntop(socket.AF_INET6, address)

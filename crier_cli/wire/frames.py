@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Literal, TypeAlias
+
+from msgspec import Struct
 
 Kind: TypeAlias = Literal["request", "probe", "reply", "announcement"]
 """A probe is duplicate address detection.  An announcement is a gratuitous ARP or an unsolicited NA."""
 
 
-@dataclass(frozen=True, slots=True)
-class NeighborFrame:
+class NeighborFrame(Struct, frozen=True, gc=False):
     """One ARP or NDP frame.  MAC addresses are in lower case."""
 
     at: float

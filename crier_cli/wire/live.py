@@ -5,10 +5,13 @@ The kernel filters, and a thread only stores the bytes, so the capture takes alm
 
 from __future__ import annotations
 
+import importlib
+import logging
 import socket
 import sys
 import threading
 import time
+import warnings
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
@@ -46,10 +49,7 @@ class LiveCapture:
 
     def start(self) -> None:
         """Begin to capture.  Blocks for the import of scapy.  Raises CannotCapture."""
-        try:
-            dissect.load_scapy()
-        except dissect.NoScapy as problem:
-            raise CannotCapture(str(problem)) from None
+        load_scapy()
         interfaces = {interface for address in self._addresses if (interface := _find_interface(address))}
         if not interfaces:
             listed = " or ".join(sorted(map(str, self._addresses)))
@@ -91,6 +91,19 @@ class LiveCapture:
                     _, data, at = listener.recv_raw()
                     if data and any(address in data for address in packed_addresses):
                         self._captured.append((float(at or time.time()), data[: dissect.MAX_FRAME_SIZE]))
+
+
+def load_scapy() -> None:
+    """Import scapy, without its warnings about interfaces or ciphers.  Raises CannotCapture."""
+    logging.getLogger("scapy").setLevel(logging.CRITICAL)
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            importlib.import_module("scapy.layers.inet6")
+    except ImportError:
+        raise CannotCapture(
+            "a capture needs scapy, which Crier's image does not include: "
+            "run crier on your own machine, or `pip install scapy`"
+        ) from None
 
 
 def _find_interface(address: IPv4Address | IPv6Address) -> str | None:

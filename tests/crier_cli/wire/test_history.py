@@ -14,7 +14,7 @@ from scapy.layers.vxlan import VXLAN
 from scapy.utils import wrpcap
 
 from crier_cli.main import main
-from crier_cli.wire import dissect, dissect_ethernet, history, owners
+from crier_cli.wire import dissect_ethernet, history, owners
 from memberlist.wire import codec
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.messages import Ping
@@ -169,13 +169,6 @@ def test_on_a_vtep_a_local_reply_answers_a_flooded_request(decode):
     assert (found["requests"], found["unanswered"]) == (1, [])
 
 
-def test_scapy_decodes_each_host_and_not_each_pair(decode):
-    hosts = [f"198.51.100.{host}" for host in range(1, 6)]
-    dissect._read_arp.cache_clear()
-    decode([frame for one in hosts for other in hosts for frame in ask(0, address=one, source=other)])
-    assert dissect._read_arp.cache_info().misses == 2 * len(hosts)
-
-
 def test_each_vlan_has_its_own_history(decode):
     frames = [
         at(0, Ether(src=frame.src, dst=frame.dst) / tags / frame.payload)
@@ -268,13 +261,13 @@ def test_a_key_is_asked_for_once_and_finds_gossip_on_any_port(decode):
     assert (status, text.count("iris1")) == (0, 3)
 
 
-def test_without_scapy_a_pipe_still_shows_gossip(tmp_path):
+def test_a_pipe_is_explained_without_scapy(tmp_path):
     wrpcap(str(tmp_path / "capture"), FAILOVER + GOSSIP)
     program = "import sys; sys.modules['scapy'] = None; from crier_cli.main import main; sys.exit(main())"
     command, capture = [sys.executable, "-c", program, "decode"], (tmp_path / "capture").read_bytes()
     done = subprocess.run(command, input=capture, capture_output=True, check=True)
     assert b"iris1" in done.stdout
-    assert b"need scapy, which Crier's image does not include" in done.stderr
+    assert b"Moved: " in done.stdout
 
 
 def test_the_limits_hold_and_a_scan_hides_no_owner(decode, monkeypatch):

@@ -7,7 +7,7 @@ import pytest
 from scapy.utils import rdpcap
 
 from crier_cli.wire import CannotCapture, LiveCapture, describe_frame
-from crier_cli.wire.dissect import load_scapy
+from crier_cli.wire.live import load_scapy
 from lab.host import netns
 from tests.speaker.lan import lan
 from tests.tools.waiting import eventually
