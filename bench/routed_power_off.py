@@ -1,8 +1,8 @@
-"""Compares failover by gossip with BFD, and with the hold time of MetalLB, when a node loses power.
+"""Compares failover by gossip with BFD, and with BGP's hold time, when a node loses power.
 
     python bench/routed_power_off.py [--runs 20] [--setups frr-bfd frr-gossip bird-bfd bird-gossip]
                                      [--routes 4] [--no-persistence]
-    python bench/routed_power_off.py --metallb [--runs 3]
+    python bench/routed_power_off.py --hold-time crier|metallb [--runs 3]
 
 Three nodes with the real speaker announce addresses to one router for each setup: FRR (eBGP) or BIRD (iBGP),
 with BFD (50 ms x 3) or with `crier.dev/gossip-failover`.  All other timers are the defaults.  The setups run
@@ -13,7 +13,8 @@ at once, so each power-off is measured by all of them.  Behind each router, a cl
 - *ended*: the number of connections that ended in all runs, although another node served them.
 
 With more than 100 `--routes`, each further Service has ten routes, of the lengths 23 to 32.  The probed route
-is the last one that a speaker sends again.  With `--metallb`, MetalLB's native mode runs behind BIRD.
+is the last one that a speaker sends again.  With `--hold-time`, Crier or MetalLB's native mode runs behind
+BIRD, with neither BFD nor the annotation.
 """
 
 from __future__ import annotations
@@ -200,11 +201,11 @@ def run_crier(options: argparse.Namespace) -> list[Setup]:
         return setups
 
 
-def run_metallb(runs: int) -> list[Setup]:
+def run_with_hold_time(system: str, runs: int) -> list[Setup]:
     settings = ClusterSettings(
         3,
         (replace(SERVICE, policy="Local"),),
-        programs=metallb.programs(print),
+        programs=metallb.programs(print) if system == "metallb" else None,
         kube=kube.programs(print),
         router="bird",
         bgp_failover="hold-time",
@@ -213,7 +214,7 @@ def run_metallb(runs: int) -> list[Setup]:
         cluster = Cluster(run, settings)
         trio.run(cluster.start, lambda _: None)
         assert cluster.router is not None
-        setup = Setup("bird-metallb", cluster.router, ROUTED_POOL[0].partition("-")[0])
+        setup = Setup(f"bird-{system}", cluster.router, ROUTED_POOL[0].partition("-")[0])
         vips = (ProbedVip(SERVICE, setup.address),)
         prober = Prober(cluster.processes, cluster.lan, vips, flows=FLOWS)
         for number, victim in enumerate(islice(cycle(cluster.lan.nodes), runs), 1):
@@ -230,10 +231,10 @@ def main() -> None:
     parser.add_argument("--setups", nargs="+", choices=SETUPS, default=SETUPS)
     parser.add_argument("--routes", type=int, default=len(SETUPS))
     parser.add_argument("--no-persistence", dest="persistence", action="store_false")
-    parser.add_argument("--metallb", action="store_true")
+    parser.add_argument("--hold-time", choices=("crier", "metallb"), help="measure this system's defaults")
     options = parser.parse_args()
     began = os.getloadavg()[0]
-    setups = run_metallb(options.runs) if options.metallb else run_crier(options)
+    setups = run_with_hold_time(options.hold_time, options.runs) if options.hold_time else run_crier(options)
     print(f"{'':16}{'outage, ms: median / min / max':32}ended")
     print(*setups, sep="\n")
     print(f"{options.runs} runs; load {began:.1f} to {os.getloadavg()[0]:.1f}")

@@ -19,7 +19,7 @@ import signal
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -72,17 +72,29 @@ class Client(NamedTuple):
         return f"{self.place} {self.kind} {self.service.format(owner)}"
 
 
-_HTTP: Final = Client(LAN, "request", "ingress-{}", app="web")
+HTTP_CLIENTS: Final = {
+    "Cluster": Client(LAN, "request", "ingress-{}", app="web"),
+    "Local": Client(LAN, "request", "local-ingress-{}", app="web"),
+}
+"""By the externalTrafficPolicy of the ingress controller's Service."""
+_HTTP_MEASURES: Final = {
+    "fails": outages.measure_failures,
+    "fails or takes over 1 s": outages.measure_delays,
+    "the same, with the longest wait": outages.measure_longest_wait,
+}
 ROWS: Final[Mapping[str, tuple[Client, Callable[[Sequence[Attempt], Phase], Outage]]]] = {
     "new TCP connections to a VIP": (Client(LAN, "connect", "plain-{}"), outages.measure_failures),
+    "the same to a `Local` VIP": (Client(LAN, "connect", "local-{}"), outages.measure_failures),
     "UDP with a fixed source port": (Client(LAN, "stream", "plain-{}", ECHO_PORT), outages.measure_failures),
     "busy TCP connections, until the reset": (Client(LAN, "busy", "plain-{}"), outages.measure_resets),
     "idle TCP connections, until the reset": (Client(LAN, "idle", "plain-{}"), outages.measure_resets),
     "a pod uses a `Local` VIP": (Client(CLIENT_POD, "connect", "local-{}"), outages.measure_failures),
     "a node uses a `Local` VIP": (Client(SURVIVOR, "connect", "local-{}"), outages.measure_failures),
-    "HTTP through nginx fails": (_HTTP, outages.measure_failures),
-    "it fails or takes over 1 s": (_HTTP, outages.measure_delays),
-    "the same, with the longest wait": (_HTTP, outages.measure_longest_wait),
+    **{
+        f"HTTP through nginx, `{policy}`: {name}": (client, measure)
+        for policy, client in HTTP_CLIENTS.items()
+        for name, measure in _HTTP_MEASURES.items()
+    },
     "a pod calls a ClusterIP": (Client(CLIENT_POD, "connect", "api"), outages.measure_failures),
     "its DNS queries": (Client(CLIENT_POD, "query", "dns", DNS_PORT, "dns"), outages.measure_failures),
 }
@@ -139,11 +151,17 @@ async def stop_clients(processes: Sequence[LabProcess]) -> dict[str, list[Attemp
     for process in processes:
         process.expected = True
         process.send(signal.SIGTERM)
-    attempts = defaultdict(list)
     for process in processes:
         if await process.wait(REQUEST_TIMEOUT + STOP_TIMEOUT) != 0:
             raise LabError(f"{process.name} failed:\n{process.tail()}")
-        for line in process.log.read_text(encoding="utf-8").splitlines():
+    return read_attempts(process.log for process in processes)
+
+
+def read_attempts(logs: Iterable[Path]) -> dict[str, list[Attempt]]:
+    """Return the attempts in the logs of these processes, by the name of the client."""
+    attempts = defaultdict(list)
+    for log in logs:
+        for line in log.read_text(encoding="utf-8").splitlines():
             if line != clients.READY:
                 attempt = Attempt(*json.loads(line))
                 attempts[attempt.target].append(attempt)

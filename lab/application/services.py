@@ -57,6 +57,7 @@ def list_services(owners: Iterable[str]) -> Iterator[AppService]:
         yield AppService(f"plain-{owner}", "api", (*_HTTP, ("UDP", ECHO_PORT)), owner)
         yield AppService(f"local-{owner}", "api", _HTTP, owner, "Local")
         yield AppService(f"ingress-{owner}", "ingress", _HTTP, owner)
+        yield AppService(f"local-ingress-{owner}", "ingress", _HTTP, owner, "Local")
 
 
 def choose_vips(services: Iterable[AppService], nodes: Sequence[str], family: str) -> dict[str, str]:
