@@ -18,6 +18,7 @@ from typing import Final
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+from bench import svg
 from bench.tables.failover import Book, Sample
 
 OUTAGES: Final = Path(__file__).with_name("outages.json")
@@ -55,37 +56,28 @@ def draw(outages: Mapping[str, Sequence[float]]) -> str:
     """Return an SVG image with a row for each system, and a dot for each run."""
     axis = FIRST_ROW + ROW_HEIGHT * len(LABELS)
     parts = [
-        (
-            f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{axis + MARGIN}" '
-            'font-family="sans-serif" font-size="14" fill="#1f2328">'
-        ),
-        '<rect width="100%" height="100%" rx="6" fill="white"/>',
-        _text(MARGIN, 24, "Outage when the address's node loses power (a dot for each run, log scale)"),
-        _text(WIDTH - MARGIN, 44, "median", anchor="end"),
+        svg.text(MARGIN, 24, "Outage when the address's node loses power (a dot for each run, log scale)"),
+        svg.text(WIDTH - MARGIN, 44, "median", anchor="end"),
     ]
     for milliseconds, label in TICKS.items():
         x = _position(milliseconds)
         parts.append(f'<path d="M{x} {FIRST_ROW - MARGIN}V{axis - MARGIN}" stroke="#d1d9e0"/>')
-        parts.append(_text(x, axis, label, anchor="middle"))
+        parts.append(svg.text(x, axis, label, anchor="middle"))
     for row, system in enumerate(LABELS):
         parts += _draw_row(system, outages[system], y=FIRST_ROW + row * ROW_HEIGHT)
-    return "\n".join([*parts, "</svg>\n"])
+    return svg.image(WIDTH, axis + MARGIN, parts)
 
 
 def _draw_row(system: str, outages: Sequence[float], y: int) -> Iterator[str]:
     color = "#0969da" if system.startswith("crier") else "#59636e"
-    yield _text(MARGIN, y, LABELS[system])
+    yield svg.text(MARGIN, y, LABELS[system])
     for outage in outages:
         yield f'<circle cx="{_position(outage)}" cy="{y}" r="6" fill="{color}" opacity="0.4"/>'
-    yield _text(WIDTH - MARGIN, y, f"{median(outages):,.0f} ms", anchor="end")
+    yield svg.text(WIDTH - MARGIN, y, f"{median(outages):,.0f} ms", anchor="end")
 
 
 def _position(milliseconds: float) -> int:
     return round(FIRST_TICK + DECADE * math.log10(milliseconds / min(TICKS)))
-
-
-def _text(x: int, y: int, text: str, anchor: str = "start") -> str:
-    return f'<text x="{x}" y="{y}" dy="0.35em" text-anchor="{anchor}">{text}</text>'
 
 
 def main() -> None:
@@ -95,8 +87,8 @@ def main() -> None:
         outages = select_outages(Book(samples).samples)
         if missing := [system for system, runs in outages.items() if not runs]:
             parser.error(f"{samples} has no power-off of {', '.join(missing)}")
-        OUTAGES.write_text(json.dumps(outages, indent=1) + "\n", encoding="utf-8")
-    CHART.write_text(draw(json.loads(OUTAGES.read_text(encoding="utf-8"))), encoding="utf-8")
+        OUTAGES.writesvg.text(json.dumps(outages, indent=1) + "\n", encoding="utf-8")
+    CHART.writesvg.text(draw(json.loads(OUTAGES.readsvg.text(encoding="utf-8"))), encoding="utf-8")
 
 
 if __name__ == "__main__":

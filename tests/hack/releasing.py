@@ -11,7 +11,7 @@ NUMBER = RELEASE.removesuffix(".dev")
 
 
 def commit_release(copy: Path) -> None:
-    """Copy the checkout, and commit the first step of "Publish a release" there."""
+    """Copy the checkout, and commit the first step of a release (CONTRIBUTING.md) there."""
     subprocess.run([CHECKOUT / "hack/copy-checkout.sh", copy], check=True)
     for file, pattern, replacement in (
         (copy / "crier/version.py", r"(?m)^RELEASE: Final = .*", f'RELEASE: Final = "{NUMBER}"'),
