@@ -15,7 +15,7 @@ from typing import Final
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from bench.large import control_plane, lan, looking, simulation
+from bench.large import control_plane, lan, simulation
 from bench.large.figure import Figure
 
 MOST_GROWTH: Final = 15.0
@@ -37,7 +37,6 @@ def simulate(nodes: int, vips: int) -> list[Figure]:
 PARTS: Final[dict[str, Callable[[int, int], list[Figure]]]] = {
     "lan": lan.measure,
     "control-plane": control_plane.measure,
-    "looking": looking.measure,
     "simulation": simulate,
 }
 

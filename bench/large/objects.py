@@ -10,7 +10,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -63,8 +63,8 @@ def make_pod(name: str, component: str, number: int, address: str) -> Object:
     return pod | {"status": {"phase": "Running", "podIP": address, "conditions": ready}}
 
 
-def _list_objects(nodes: int, vips: int, *, on_loopback: bool) -> Iterator[tuple[Resource, str, Object]]:
-    """Yield kind, namespace and object.  `on_loopback`: the speakers' pods have the address 127.0.0.1."""
+def _list_objects(nodes: int, vips: int) -> Iterator[tuple[Resource, str, Object]]:
+    """Yield kind, namespace and object."""
     yield resources.NAMESPACES, "", {"metadata": {"name": SYSTEM}}
     yield resources.SERVICE_ACCOUNTS, SYSTEM, {"metadata": {"name": "crier-viewer"}}
     yield resources.PODS, SYSTEM, make_pod("controller", "controller", 0, "127.0.0.1")
@@ -72,7 +72,7 @@ def _list_objects(nodes: int, vips: int, *, on_loopback: bool) -> Iterator[tuple
     yield resources.IP_ADDRESS_POOLS, SYSTEM, pool
     yield resources.L2_ADVERTISEMENTS, SYSTEM, {"metadata": {"name": "all"}, "spec": {}}
     for number in range(nodes):
-        yield from list_node(number, name_node(number), "127.0.0.1" if on_loopback else address_node(number))
+        yield from list_node(number, name_node(number), address_node(number))
     for number in range(vips):
         yield from list_service(number, [name_node((number + 7 * step) % nodes) for step in range(3)])
 
@@ -117,9 +117,10 @@ def list_service(number: int, nodes: list[str]) -> Iterator[tuple[Resource, str,
     )
 
 
-async def _serve(nodes: int, vips: int, on_loopback: bool) -> None:
+async def serve(contents: Iterable[tuple[Resource, str, Object]]) -> None:
+    """Run the API server with these objects.  It prints a line when it listens."""
     cluster = new_cluster(seed=0, now=time.time(), metallb_crds=True)
-    for kind, namespace, body in _list_objects(nodes, vips, on_loopback=on_loopback):
+    for kind, namespace, body in contents:
         meta = body["metadata"]
         meta |= {"uid": meta["name"], "creationTimestamp": "2026-01-01T00:00:00Z"}
         meta |= {"namespace": namespace} if namespace else {}
@@ -139,11 +140,12 @@ class Stage:
 
     def start(self, module: str, *arguments: object, **options: Any) -> subprocess.Popen[bytes]:
         """Start a Python module as a process.  `options`: those of `Popen`; `env` adds variables."""
+        return self.start_command((sys.executable, "-m", module, *map(str, arguments)), **options)
+
+    def start_command(self, command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
         env = {"KUBECONFIG": str(self.directory / "kubeconfig"), "METALLB_NAMESPACE": SYSTEM}
         options = {"stdout": subprocess.DEVNULL, **options, "env": os.environ | env | options.get("env", {})}
-        self.processes.append(
-            subprocess.Popen([sys.executable, "-m", module, *map(str, arguments)], **options)
-        )
+        self.processes.append(subprocess.Popen(command, **options))
         return self.processes[-1]
 
     def start_server(self, module: str, *arguments: object) -> None:
@@ -153,11 +155,14 @@ class Stage:
             raise LabError(f"{module} has ended")
 
 
-def play(nodes: int, vips: int, work: Callable[[Stage], T], *, on_loopback: bool = False) -> T:
-    """Start the API server, and return the result of `work`, which runs in the same network namespace."""
+def play(nodes: int, vips: int, work: Callable[[Stage], T], *, server: str = __name__) -> T:
+    """Start the API server, and return the result of `work`, which runs in the same network namespace.
+
+    `server`: the module that calls `serve`.
+    """
 
     def run_inside() -> T:
-        stage.start_server(__name__, nodes, vips, int(on_loopback))
+        stage.start_server(server, nodes, vips)
         return work(stage)
 
     with run_directory.create() as run:
@@ -188,4 +193,4 @@ def wait_for_rest(pid: int, longest: float = 60.0) -> None:
 
 
 if __name__ == "__main__":
-    trio.run(_serve, int(sys.argv[1]), int(sys.argv[2]), sys.argv[3] == "1")
+    trio.run(serve, _list_objects(int(sys.argv[1]), int(sys.argv[2])))

@@ -1,0 +1,49 @@
+"""Measures one run of a command, without the start of Python and the imports."""
+
+from __future__ import annotations
+
+import os
+import resource
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from bench.workloads.workload import Cost, python_in, require
+
+Starter: TypeAlias = Callable[..., subprocess.Popen[bytes]]
+
+MOST_CPU_SECONDS: Final = 45
+"""A command that needs more is killed, and its row gets a dash."""
+
+
+def measure_command(
+    source: Path, words: Sequence[str], expected: str, start: Starter = subprocess.Popen
+) -> Cost:
+    """Run `crier`, `memberlist` or `bgp_lite` with arguments.  Its output must contain `expected`."""
+    command = (*python_in(source, f"from {__name__} import run_and_report; run_and_report()"), *words)
+    process = start(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    output = process.communicate()[0].decode()
+    problem = f"{' '.join(words)} has ended with status {process.returncode}: {output[-500:]}"
+    require(process.returncode == 0 and expected in output, problem)
+    return Cost(*map(float, output.split()[-2:]))
+
+
+def run_and_report() -> None:
+    """Run the command in the arguments of this process, and print its cost."""
+    resource.setrlimit(resource.RLIMIT_CPU, (MOST_CPU_SECONDS, MOST_CPU_SECONDS))
+    program = sys.argv.pop(1)
+    main = import_module("crier_cli.main" if program == "crier" else f"{program}.__main__").main
+    if program == "crier":
+        import_module("crier_cli.common.dispatch").module_of(sys.argv[1])
+    began, memory = time.process_time(), read_memory(os.getpid(), "VmRSS")
+    main()
+    print(f"\n{time.process_time() - began} {read_memory(os.getpid(), 'VmHWM') - memory}")
+
+
+def read_memory(pid: int, field: str) -> int:
+    """Return bytes of a process: `VmRSS` is its memory now, and `VmHWM` the peak."""
+    return 1024 * int(Path(f"/proc/{pid}/status").read_text("utf-8").partition(f"{field}:")[2].split()[0])
