@@ -23,6 +23,7 @@ from typing import NamedTuple
 import trio
 
 from crier.kube.model.addresses import Address, parse_address, parse_valid_addresses
+from crier.net.conntrack import FlowTuple
 from crier.net.kernel_tables import list_neighbours
 from crier.ops import logs
 from speaker.controlplane.status import events
@@ -36,7 +37,7 @@ from speaker.features.egress.problems import LastingProblems, NodeState, find_by
 from speaker.features.egress.rules import ClusterBoundary
 from speaker.features.egress.sample import ScanSample
 from speaker.features.persistence.kernel import conntrack
-from speaker.features.persistence.kernel.keys import address_text, to_16_bytes
+from speaker.features.persistence.kernel.keys import address_text, flow_key
 from speaker.features.persistence.kernel.layout import Arrival, FlowKey
 from speaker.features.persistence.manager import ProgramManager
 from speaker.ipc.dataplane_state import DataPlaneState
@@ -184,5 +185,4 @@ class EgressMonitor:
 
 def _make_reply_key(flow: Flow) -> FlowKey:
     """Return the BPF program's key for a flow's replies, in which the server is the sender."""
-    ports = flow.server_port.to_bytes(2), flow.port.to_bytes(2)
-    return FlowKey(to_16_bytes(flow.server), to_16_bytes(flow.address), *ports, flow.protocol)
+    return flow_key(FlowTuple(flow.server, flow.address, flow.protocol, flow.server_port, flow.port))

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from crier.net import conntrack
 from crier.net.netlink import BadNetlink
-from speaker.features.persistence.kernel.keys import IPV4_PREFIX, PROTOCOLS, to_16_bytes
+from speaker.features.persistence.kernel.keys import IPV4_PREFIX, PROTOCOLS, flow_key, to_16_bytes
 from speaker.features.persistence.kernel.layout import FlowKey
 
 MAX_READ: Final = 1 << 22
@@ -60,7 +60,7 @@ def find_flows(vips: Collection[bytes]) -> Iterator[Tracked]:
                 if (entry := conntrack.decode(body, version)) and _is_open(entry):
                     idle_time = (long if entry.status & conntrack.IPS_ASSURED else short) - entry.timeout
                     is_idle_udp = entry.original.protocol == socket.IPPROTO_UDP and idle_time > _IDLE_TIME
-                    yield Tracked(_make_key(entry.original), entry.timeout, is_idle_udp)
+                    yield Tracked(flow_key(entry.original), entry.timeout, is_idle_udp)
 
 
 def is_tracked(sent: FlowKey) -> bool:
@@ -80,8 +80,3 @@ def _is_open(entry: conntrack.Entry) -> bool:
     if entry.original.protocol == socket.IPPROTO_TCP:
         return entry.timeout > _CLOSED_TIMEOUT
     return entry.original.protocol in PROTOCOLS.values()
-
-
-def _make_key(flow: conntrack.FlowTuple) -> FlowKey:
-    ports = flow.source_port.to_bytes(2), flow.destination_port.to_bytes(2)
-    return FlowKey(to_16_bytes(flow.source), to_16_bytes(flow.destination), *ports, flow.protocol)

@@ -6,8 +6,9 @@ import socket
 from collections.abc import Mapping
 from typing import Final, TypeAlias
 
+from crier.net.conntrack import FlowTuple
 from crier.net.packets import ip_to_bytes
-from speaker.features.persistence.kernel.layout import PortKey
+from speaker.features.persistence.kernel.layout import FlowKey, PortKey
 
 Entries: TypeAlias = Mapping[bytes, bytes]
 """The content of one BPF map: its encoded keys and values."""
@@ -27,6 +28,12 @@ def index_key(value: int) -> bytes:
 def to_16_bytes(packed: bytes) -> bytes:
     """Return the 16 bytes that an address of a packet has in the maps."""
     return IPV4_PREFIX + packed if len(packed) == 4 else packed
+
+
+def flow_key(flow: FlowTuple) -> FlowKey:
+    """Return the key of a flow from a client to a VIP."""
+    ports = flow.source_port.to_bytes(2), flow.destination_port.to_bytes(2)
+    return FlowKey(to_16_bytes(flow.source), to_16_bytes(flow.destination), *ports, flow.protocol)
 
 
 def address_key(address: str) -> bytes:

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from crier.net.conntrack import FlowTuple
 from crier.net.ebpf.calls import Map, Program
 from speaker.features.persistence.kernel import hints, layout
-from speaker.features.persistence.kernel.keys import Entries, index_key, to_16_bytes
+from speaker.features.persistence.kernel.keys import Entries, flow_key, index_key
 from speaker.features.persistence.kernel.layout import (
     Answer,
     Arrival,
@@ -239,9 +239,7 @@ class PersistenceProgram:
 
     def is_provisional(self, flow: FlowTuple) -> bool:
         """Return whether this node has begun to serve a UDP flow while a peer was silent (provisional.h)."""
-        ports = flow.source_port.to_bytes(2), flow.destination_port.to_bytes(2)
-        key = FlowKey(to_16_bytes(flow.source), to_16_bytes(flow.destination), *ports, flow.protocol)
-        value = self.maps["streams"].get(key.pack())
+        value = self.maps["streams"].get(flow_key(flow).pack())
         return value is not None and bool(layout.Flow.unpack(value).flags & layout.FlowFlag.PROVISIONAL)
 
     def were_replies_hidden(self) -> bool:
