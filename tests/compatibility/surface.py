@@ -25,7 +25,7 @@ from itertools import pairwise
 from pathlib import Path
 from types import ModuleType
 from typing import Any
-from unittest.mock import MagicMock, patch
+from unittest.mock import patch
 
 import msgspec
 import yaml
@@ -142,20 +142,19 @@ def routes() -> Iterator[str]:
 
 
 def metrics() -> Iterator[str]:
-    from allocator.status.metrics import registry
-    from crier.ops import process_metrics
+    """Yield the metrics of the reference, which hack/reference.py makes from programs and features."""
     from speaker.controlplane.bgp import metrics as bgp
-    from speaker.metrics import Metrics
 
-    processes = (*process_metrics.families(), *process_metrics.families("crier_speaker_dataplane"))
-    own = Metrics("node", MagicMock(), more=(*bgp.families(list, native=True), *processes))
-    for program, families in (
-        ("crier-controller", registry(MagicMock())._families.values()),
-        ("crier-speaker", own.registry._families.values()),
-        ("crier-speaker with FRR", bgp.families(list, native=False)),
-    ):
-        for each in typing.cast("Iterable[Any]", families):
-            yield f"{program} {each.kind} {each.name}{{{','.join(sorted(each.labels))}}}"
+    for section in (ROOT / "docs/reference/metrics.md").read_text("utf-8").split("\n## ")[1:]:
+        program = "crier-controller" if section.startswith("Controller") else "crier-speaker"
+        for name, kind, labels in re.findall(r"^\| `(\w+)` \| (\w+) \|([^|]*)\|", section, re.MULTILINE):
+            yield metric(program, kind, name, re.findall(r"\w+", labels))
+    for each in bgp.families(list, native=False):
+        yield metric("crier-speaker with FRR", each.kind, each.name, each.labels)
+
+
+def metric(program: str, kind: str, name: str, labels: Iterable[str]) -> str:
+    return f"{program} {kind} {name}{{{','.join(sorted(labels))}}}"
 
 
 def names_in_modules() -> Iterator[str]:

@@ -100,7 +100,7 @@ def pods_are_avoided(survey: Survey) -> Iterator[Finding]:
     evidence = ["the speakers find the node silent, hanging or rebooting"]
     if services:
         evidence.append(f"it has pods of {short_list(services)}")
-    # An older speaker has no such settings, and does none of this.
+    # A speaker of 61da51c has no such settings, and does none of this.
     detours = [document.detour for document in avoiding.values() if document.detour]
     if len(detours) == len(avoiding):
         if all(each.in_cluster for each in detours):

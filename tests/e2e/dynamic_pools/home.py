@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Any
 
-from lab.cluster import Cluster, ClusterSettings
+from lab.cluster import Cluster, ClusterSettings, Programs
 from lab.faults.stage import Stage
 from lab.host import netns, run_directory
 from lab.host.process import LabProcess, entry_point
@@ -116,9 +116,9 @@ def assert_isolated(namespace: str) -> None:
 
 
 @asynccontextmanager
-async def open_home(nodes: int) -> AsyncIterator[Home]:
+async def open_home(nodes: int, programs: Programs | None = None) -> AsyncIterator[Home]:
     cluster = ClusterWithoutPersistence(
-        run_directory.create(), ClusterSettings(nodes, tuple(BACKENDS.values()))
+        run_directory.create(), ClusterSettings(nodes, tuple(BACKENDS.values()), programs=programs)
     )
     try:
         await cluster.start(lambda _: None)
