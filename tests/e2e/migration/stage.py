@@ -75,7 +75,7 @@ class Stage:
         if document is None:
             text = self.cluster.speaker(who).log.read_bytes()[begins:].decode(errors="replace")
             return set(METALLB_JOIN.findall(text))
-        status = decode_status({"controlplane": document.get("planner"), **document})  # its first name
+        status = decode_status(document)
         return set(status.reachable) if status.synced and status.joined else set()
 
     async def records(self, since: float) -> dict[str, VipRecord]:
