@@ -40,7 +40,7 @@ SHARED_MODULES: Final = (
     "crier.net.bpf",
     "crier.net.frame_counters",
     "crier.net.ndp",
-    "crier.net.neighbors",
+    "crier.net.kernel_tables",
     "crier.net.rtnetlink",
     "crier.net.tcp_check",
     "crier.ops.dicts",
