@@ -87,8 +87,8 @@ def main() -> None:
         outages = select_outages(Book(samples).samples)
         if missing := [system for system, runs in outages.items() if not runs]:
             parser.error(f"{samples} has no power-off of {', '.join(missing)}")
-        OUTAGES.writesvg.text(json.dumps(outages, indent=1) + "\n", encoding="utf-8")
-    CHART.writesvg.text(draw(json.loads(OUTAGES.readsvg.text(encoding="utf-8"))), encoding="utf-8")
+        OUTAGES.write_text(json.dumps(outages, indent=1) + "\n", encoding="utf-8")
+    CHART.write_text(draw(json.loads(OUTAGES.read_text(encoding="utf-8"))), encoding="utf-8")
 
 
 if __name__ == "__main__":
