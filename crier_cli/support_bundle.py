@@ -15,7 +15,9 @@ import json
 import re
 import tarfile
 import time
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +28,7 @@ from crier.diagnosis.message import Message, to_json_type
 from crier.diagnosis.overview import overview
 from crier.inspect.objects import ProgramPod
 from crier.inspect.reader import POD_SELECTORS, ReadOptions
+from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.kube.model.timestamps import format_time
@@ -40,6 +43,8 @@ from crier_cli.doctor import examine
 
 MAX_LOG: Final = 4 * 1024 * 1024
 LOG_LINES: Final = 5000
+MAX_NODES: Final = 16
+"""A VIP's candidates or shares are left out if they have more nodes: with 10,000 VIPs, they would be huge."""
 FRR_CONTAINER: Final = "frr"
 """The container that `manifests/components/frr` adds to a speaker's pod."""
 _ASSIGNMENT: Final = re.compile(
@@ -103,15 +108,18 @@ class Bundle:
         """Read everything, and fill `files` and `gaps`."""
         command = self._command
         cluster, report = await examine(command, ReadOptions(why=True, host=True))
-        self.files["status.json"] = _encode(overview(cluster))
+        status = overview(cluster)
+        lines = (replace(vip, shares={}) if len(vip.shares) > MAX_NODES else vip for vip in status.vips)
+        self.files["status.json"] = _encode(replace(status, vips=tuple(lines)))
         self.files["doctor.json"] = _encode(report)
         self.files["events.json"] = _encode(cluster.events)
         for speaker in cluster.speakers:
             if speaker.document is None:
                 self.gaps[f"speaker {speaker.node or speaker.pod.name}"] = speaker.error
                 continue
+            document = _without_long_shares(speaker.document)
             self.files[f"speakers/{speaker.node}.json"] = _encode(
-                {"status": speaker.document, "why": speaker.why, "host": speaker.host, "skew": speaker.skew}
+                {"status": document, "why": speaker.why, "host": speaker.host, "skew": speaker.skew}
             )
         async with trio.open_nursery() as nursery:
             for resource in DECODERS:
@@ -181,10 +189,10 @@ def logs_of(pod: ProgramPod) -> list[Log]:
 def redact(value: Any) -> Any:
     """Apply `redact_text` to all texts in a JSON value, because messages and command lines are free text."""
     if isinstance(value, dict):
-        return {key: redact(item) for key, item in value.items()}
-    if isinstance(value, list):
+        return {key: item and redact(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
         return [redact(item) for item in value]
-    return redact_text(value) if isinstance(value, str) else value
+    return _redact_field(value) if isinstance(value, str) else value
 
 
 def redact_text(text: str) -> str:
@@ -192,12 +200,15 @@ def redact_text(text: str) -> str:
     return _ASSIGNMENT.sub(rf"\g<1>{REMOVED}", SECRET_TEXT.sub(REMOVED, text))
 
 
+_redact_field = lru_cache(maxsize=65_536)(redact_text)  # the documents repeat names and addresses
+
+
 def write(target: Path, name: str, files: dict[str, bytes], at: float) -> None:
     """Write the archive, with permissions that let only its owner read it.  Raises OSError."""
     target.touch(mode=0o600)
     if target.is_file():  # an existing file may be readable by others
         target.chmod(0o600)
-    with tarfile.open(target, "w:gz") as bundle:
+    with tarfile.open(target, "w:gz", compresslevel=6) as bundle:
         for path, data in sorted(files.items()):
             info = tarfile.TarInfo(f"{name}/{path}")
             info.size, info.mtime, info.mode = len(data), int(at), 0o600
@@ -207,12 +218,24 @@ def write(target: Path, name: str, files: dict[str, bytes], at: float) -> None:
 def _encode(document: Any) -> bytes:
     """Return a document as JSON, without secrets."""
     plain = msgspec.to_builtins(document, enc_hook=_convert_unknown_type)
-    return json.dumps(redact(plain), indent=1).encode() + b"\n"
+    compact = json.dumps(redact(plain)).encode()
+    # With `indent`, the module `json` would encode in Python, and take ten times as long.
+    with suppress(msgspec.DecodeError):  # msgspec refuses infinity, and text that is not valid Unicode
+        return msgspec.json.format(compact, indent=1) + b"\n"
+    return compact + b"\n"
+
+
+def _without_long_shares(document: SpeakerDocument) -> SpeakerDocument:
+    vips = (
+        msgspec.structs.replace(vip, shares={}) if len(vip.shares) > MAX_NODES else vip
+        for vip in document.vips
+    )
+    return msgspec.structs.replace(document, vips=tuple(vips))
 
 
 def _convert_unknown_type(value: Any) -> object:
-    """Convert a value, but leave out a long list of nodes: with 10,000 addresses, they would be huge."""
-    return to_json_type(value) if isinstance(value, Message) or len(value) <= 16 else ()
+    """Convert a value, but leave out a long list of nodes."""
+    return to_json_type(value) if isinstance(value, Message) or len(value) <= MAX_NODES else ()
 
 
 def _readme(at: float, gaps: dict[str, str]) -> str:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from crier_cli.support_bundle import logs_of, redact_text, write
+from crier_cli.support_bundle import logs_of, redact, redact_text, write
 from tests.crier_cli.builders import pod
 
 
@@ -26,6 +26,11 @@ from tests.crier_cli.builders import pod
 def test_a_secret_in_a_text_is_removed(text: str) -> None:
     assert "abcdefghijkl" not in redact_text(f"before {text} after")
     assert "after" in redact_text(f"before {text} after")
+
+
+def test_a_secret_is_removed_from_the_tuples_of_a_document() -> None:
+    document = {"problems": ({"text": "token=abcdefghijkl"},)}
+    assert redact(document) == {"problems": [{"text": "token=(removed)"}]}
 
 
 @pytest.mark.parametrize(
