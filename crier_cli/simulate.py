@@ -30,6 +30,7 @@ from crier_cli.common.election import (
     elect_after_cordon,
     elect_after_drain,
     elect_after_failure,
+    read_lazy_decision,
 )
 from crier_cli.common.exit_status import Exit
 from crier_cli.common.output import Styled, Table
@@ -105,8 +106,8 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
     planned_bgp_peers = planned_peers(cluster.bgp_statuses)
     compare = _predict_cordon if action == "cordon" else _predict_removal
     shifts = tuple(
-        compare(decision, before, after, node, tuple(sorted(planned_bgp_peers.get(key, ()))))
-        for key, decision in sorted(before.plan.decisions.items())
+        compare(decision, before, after, node, tuple(sorted(planned_bgp_peers.get(decision.service, ()))))
+        for decision in before.list_decisions()
         if decision.addresses
     )
     if action == "drain":
@@ -133,7 +134,7 @@ def _predict_removal(
     decision: ServiceDecision, before: Election, after: Election, node: str, bgp_nodes: tuple[str, ...]
 ) -> Shift:
     """Compare one Service before and after a drain or failure.  `bgp_nodes` announce it to BGP peers now."""
-    new_decision = after.plan.decisions[decision.service]
+    new_decision = read_lazy_decision(after.plan, decision.service)
     old_owner, choice = before.owner(decision), after.choose_owner(new_decision)
     new_owner, reason = (choice.node, choice.reason) if choice else ("", "")
     bgp_after = tuple(name for name in bgp_nodes if name != node)
@@ -227,7 +228,7 @@ def _add_later_moves(shifts: Sequence[Shift], after: Election, *, cordoned: str)
             continue
         move = next((later_moves[address] for address in shift.addresses if address in later_moves), None)
         if move is None:
-            move = _find_later_move(after, after.plan.decisions[shift.service], shift.after, counts)
+            move = _find_later_move(after, read_lazy_decision(after.plan, shift.service), shift.after, counts)
             if move.target:
                 counts.update({shift.after: -len(shift.addresses), move.target.name: len(shift.addresses)})
         later_moves |= dict.fromkeys(shift.addresses, move)

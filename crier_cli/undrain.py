@@ -210,4 +210,4 @@ def _find_returning_services(cluster: ClusterState, node: str) -> set[str]:
     nodes = {**cluster.nodes, node: replace(drained, drained=NO_ADDRESSES, labels=labels)}
     # Without `owners`, no node keeps a VIP just because it has it, so the first available candidate wins.
     election = replace(elect(replace(cluster, nodes=nodes)), owners={})
-    return {key for key, decision in election.plan.decisions.items() if election.owner(decision) == node}
+    return {decision.service for decision in election.list_decisions() if election.owner(decision) == node}

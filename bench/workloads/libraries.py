@@ -74,7 +74,8 @@ def measure_memberlist(count: int) -> dict[str, Cost]:
 
     def come_and_go() -> None:
         alone = _start_member(PushPull(True, ()))
-        for message in (*members, *(Dead(each.incarnation, each.node, each.node) for each in members)):
+        messages: list[Alive | Dead] = [*members, *(Dead(m.incarnation, m.node, m.node) for m in members)]
+        for message in messages:
             alone.handle_packet([message], ("192.0.2.2", DEFAULT_PORT), 1.0)
         require((len(alone.nodes()), len(alone.members())) == (count + 1, 1), "members have not left")
 

@@ -18,7 +18,7 @@ import trio
 from bench.large import objects
 from bench.large.objects import SYSTEM, name_node
 from crier.kube import resources
-from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
+from crier.kube.model.annotations import ALLOCATED_FROM, CHOSEN_NODE_ANNOTATION, NODE_ANNOTATION
 from crier.kube.resources import Resource
 from lab.rest import Object
 from speaker.controlplane.status.service_statuses import BGP_STATUS, L2_STATUS, new_object, status_patch
@@ -132,7 +132,9 @@ def _list_running_service(number: int, nodes: int) -> Iterator[Stored]:
     addresses = pool.list_addresses(1 + number % SERVICES_PER_POOL)
     service["metadata"]["annotations"][ALLOCATED_FROM] = pool.name
     if hosts and not pool.is_routed:
-        service["metadata"]["annotations"][NODE_ANNOTATION] = hosts[0]
+        service["metadata"]["annotations"] |= dict.fromkeys(
+            (NODE_ANNOTATION, CHOSEN_NODE_ANNOTATION), hosts[0]
+        )
     spec["clusterIPs"] = ["10.96.0.2", "fd96::2"][: len(addresses)]
     service["status"] = {"loadBalancer": {"ingress": [{"ip": each} for each in addresses]}}
     yield resources.SERVICES, namespace, service

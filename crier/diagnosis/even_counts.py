@@ -53,6 +53,7 @@ def spread_evenly(
     for mobility in {mobility for _, mobility in vips.values()}:
         load.update(dict.fromkeys(mobility.nodes, 0))  # empty nodes count, too
     sizes = sorted({mobility.size for _, mobility in vips.values()})
+    load = Counter(dict(sorted(load.items())))  # the names decide between equal loads
     while chain := _find_move_chain(load, groups_on, sizes):
         for source, mobility, target in chain:
             groups_on[target][mobility].append(groups_on[source][mobility].pop())
@@ -73,25 +74,33 @@ def _find_move_chain(load: Mapping[str, int], groups_on: _GroupsByNode, sizes: S
     nodes in its middle keep their load.
     """
     least = min(load.values(), default=0)
-    for source in sorted(load, key=lambda node: (-load[node], node)):
+    # The sources get emptier, so a node or mobility that has led one search nowhere is no use to the next.
+    visited: dict[int, set[str | Mobility]] = {size: set() for size in sizes}
+    for source in sorted(load, key=load.__getitem__, reverse=True):
         for size in sizes:
             # Moving `size` addresses helps only if the two nodes differ by more than that.
-            if load[source] - least > size and (chain := _search_from(source, size, load, groups_on)):
+            is_promising = load[source] - least > size and source not in visited[size]
+            if is_promising and (chain := _search_from(source, size, load, groups_on, visited[size])):
                 return chain
     return []
 
 
-def _search_from(source: str, size: int, load: Mapping[str, int], groups_on: _GroupsByNode) -> list[_Hop]:
+def _search_from(
+    source: str, size: int, load: Mapping[str, int], groups_on: _GroupsByNode, visited: set[str | Mobility]
+) -> list[_Hop]:
     """Return the shortest chain from `source` to a node that is empty enough, by breadth-first search."""
     chains: dict[str, list[_Hop]] = {source: []}  # the moves to each reached node, last first
     queue = [source]
+    visited.add(source)
     for node in queue:
         for mobility, groups in groups_on.get(node, {}).items():
-            if mobility.size != size or not groups:
+            if mobility.size != size or not groups or mobility in visited:
                 continue
-            for target in sorted(mobility.nodes - chains.keys(), key=lambda name: (load[name], name)):
+            visited.add(mobility)
+            for target in sorted(sorted(mobility.nodes - visited), key=load.__getitem__):
                 chains[target] = [_Hop(node, mobility, target), *chains[node]]
                 queue.append(target)
+                visited.add(target)
                 if load[source] - load[target] > size:
                     return chains[target]
     return []

@@ -111,23 +111,29 @@ def _list_movable_groups(
     """Yield the groups that step 1 leaves.  `owners` has the node of each healthy VIP."""
     eligibility, slices = _read_eligibility(cluster), group_by_service(cluster.slices)
 
-    @cache  # thousands of groups have the same arguments, and each result can have a thousand nodes
+    # Thousands of groups have the same arguments.  They share the results, which can have a thousand nodes.
+    @cache
+    def find_tier(of_address: _Eligibility, owner: str, doubts: tuple[Doubt, ...]) -> _Eligibility:
+        """Leave only the tier of the best node."""
+        tiers, unable = of_address
+        facts = ClusterFacts(cluster.node_doubts, lambda node: node in working and node not in unable)
+        return _Eligibility((find_preferred_nodes(tiers, facts, doubts, owner) or frozenset(),), unable)
+
+    @cache
     def find_nodes(
-        of_addresses: frozenset[_Eligibility], owner: str, doubts: tuple[Doubt, ...]
+        of_addresses: frozenset[_Eligibility], doubts: tuple[Doubt, ...]
     ) -> tuple[frozenset[str], frozenset[str]]:
         """Return a group's best nodes, and those of them that are not in doubt."""
-        best = working
-        for tiers, unable in of_addresses:
-            facts = ClusterFacts(cluster.node_doubts, (working - unable).__contains__)
-            best &= (find_preferred_nodes(tiers, facts, doubts, owner) or frozenset()) - unable
+        best = working.intersection(*(tier - unable for (tier,), unable in of_addresses))
         return best, best.difference(cluster.node_doubts, (each.name for each in doubts))
 
     for group in address_groups(cluster):
         owner, *other_owners = {owners.get(address, "") for address in group.addresses}
         if other_owners or not owner or not all(address in eligibility for address in group.addresses):
             continue  # it is split, or not healthy
-        of_addresses = frozenset(eligibility[address] for address in group.addresses)
-        best, undoubted = find_nodes(of_addresses, owner, cluster.list_vip_doubts(group.addresses))
+        doubts = cluster.list_vip_doubts(group.addresses)
+        of_addresses = frozenset(find_tier(eligibility[each], owner, doubts) for each in group.addresses)
+        best, undoubted = find_nodes(of_addresses, doubts)
         members = [GroupMember(cluster.services[key], slices.get(key, ()), best) for key in group.services]
         must_stay = any(each.service.is_pinned_by_user or find_sessions(each.service) for each in members)
         if owner in best and not must_stay:  # the speakers move it off any other node

@@ -56,6 +56,10 @@ class Candidates(Sequence[str]):
         """True if `placed_on` is in the best tier, so that the first candidate is known without hashing."""
         return any(self.placed_on in tier for tier in self.tiers[:1])
 
+    def split(self) -> Iterator[Candidates]:
+        """Yield each tier as a lazy list."""
+        return (Candidates((tier,), self.hashed, self.placed_on, None, ()) for tier in self.tiers)
+
     def __len__(self) -> int:
         return sum(map(len, self.tiers))
 
@@ -76,3 +80,9 @@ class Candidates(Sequence[str]):
     def __getitem__(self, index: slice) -> tuple[str, ...]: ...
     def __getitem__(self, index: int | slice) -> str | tuple[str, ...]:
         return self.placed_on if index == 0 and self.has_placed_node_first else tuple(self)[index]
+
+
+def collect_nodes(candidates: Sequence[str]) -> frozenset[str]:
+    """Return candidates as a set, without computing the order of a lazy list."""
+    tiers = candidates.tiers if isinstance(candidates, Candidates) else (frozenset(candidates),)
+    return tiers[0] if len(tiers) == 1 else frozenset[str]().union(*tiers)

@@ -30,7 +30,7 @@ from typing import ClassVar, TypeAlias
 
 import msgspec
 
-from crier.election.node_order import sort_by_metallb_hash, sort_candidates
+from crier.election.candidate_list import Candidates
 from crier.election.reasons import NamedObstacle, Obstacle
 from crier.election.subnets import LOST, NO_ZONE, NO_ZONE6, OutsideSubnet, SubnetNodes, Zones, combine_reports
 from crier.kube.model.addresses import Address, Network
@@ -85,7 +85,7 @@ class ServiceDecision(msgspec.Struct, frozen=True, gc=False):
     service: str
     addresses: tuple[str, ...] = ()
     """The Service's addresses in canonical form, in the order of its status."""
-    candidates: tuple[str, ...] = ()
+    candidates: Sequence[str] = ()
     """Names of the nodes that may respond for the Service, best first.  Empty if there is an objection."""
     tiers: tuple[int, ...] = ()
     """The number of candidates in each tier, in the order of `candidates`: (2, 3) means that the first two
@@ -247,34 +247,41 @@ def decide_candidates(
     `crier.dev/node`.  That node comes first in its tier.  "", or a name that no node has, selects
     MetalLB's election, in which the first working candidate always owns the VIP.
     """
+    decision = decide_lazily(service, addresses, slices, selection, placed_on)
+    return msgspec.structs.replace(decision, candidates=tuple(decision.candidates))
+
+
+def decide_lazily(
+    service: Service,
+    addresses: Sequence[Address],
+    slices: Iterable[EndpointSlice],
+    selection: NodeSelection,
+    placed_on: str = "",
+) -> ServiceDecision:
+    """Do the same as `decide_candidates`, but with lazy `Candidates`, for a loop over all Services."""
     texts = format_unique_addresses(addresses)
     # A subnet that only one node reports may be a network of its containers.  It must not take a working VIP
     # from another node, so the zones depend on where the Service is placed.
     zones = selection.subnets.find_zones(addresses, placed_on)
     selection = selection.restrict_to_subnets(zones)
-    nodes = frozenset(chain(*selection.tiers))
     draining = selection.find_drained_nodes(texts)
-    candidates, tiers = sort_candidates(
-        sort_by_metallb_hash(texts[0], nodes),
-        selection.tiers,
-        placed_on if placed_on in nodes or placed_on in selection.excluded else "",
-        only_on=find_nodes_allowed_by_endpoints(service, slices),
-        not_on=draining,
-    )
+    is_placed = placed_on in selection.excluded or any(placed_on in tier for tier in selection.tiers)
+    allowed = find_nodes_allowed_by_endpoints(service, slices)
+    only_on = None if allowed is None else tuple(allowed)
+    candidates = Candidates(selection.tiers, texts[0], placed_on if is_placed else "", only_on, draining)
+    without_endpoint = () if allowed is None else chain(*(tier - allowed for tier in selection.tiers))
+    own_exclusions = dict.fromkeys(without_endpoint, NodeExclusion.NO_LOCAL_ENDPOINT)
+    own_exclusions |= dict.fromkeys(draining, NodeExclusion.DRAINED)
     return ServiceDecision(
         service.key,
         addresses=texts,
         candidates=candidates,
-        tiers=tiers,
+        tiers=tuple(map(len, candidates.tiers)) if is_placed else (),
         interfaces=selection.interfaces if candidates else None,
         network_id=selection.network_id if candidates else 0,
         in_subnet=tuple(text for text, zone in zip(texts, zones, strict=True) if zone > NO_ZONE),
         objection=None if candidates else L2Objection.NO_CANDIDATE,
-        excluded={
-            **selection.excluded,
-            **dict.fromkeys(nodes.difference(candidates), NodeExclusion.NO_LOCAL_ENDPOINT),
-            **dict.fromkeys(draining, NodeExclusion.DRAINED),
-        },
+        excluded={**selection.excluded, **own_exclusions} if own_exclusions else selection.excluded,
     )
 
 

@@ -20,6 +20,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from crier.election.candidate_list import Candidates
+
 
 class Reason(StrEnum):
     """Why a node has its place, or its VIP.  Programs exchange the values, so these never change."""
@@ -154,6 +156,9 @@ def find_worst(doubts: Iterable[Doubt]) -> dict[str, Doubt]:
 
 def split_into_tiers(candidates: Sequence[str], tiers: Sequence[int]) -> Iterator[Sequence[str]]:
     """Yield the tiers, given their sizes.  Candidates beyond these sizes form a last tier."""
+    if tiers and type(candidates) is Candidates:  # a slice would compute the order
+        yield from candidates.split()
+        return
     start = 0
     for size in (*tiers, len(candidates)):
         if tier := candidates[start : start + size]:

@@ -43,7 +43,7 @@ class AnnouncementChanges:
         old, new = self._before[key], self._after[key]
         if not old.ingress_ips or not new.ingress_ips:
             return ""
-        was, will_be = self._old.announce(key), self._new.announce(key)
+        was, will_be = (each.announce(key, is_ordered=False) for each in (self._old, self._new))
         # New addresses need new routes, and may be announced in another way.
         is_comparable = new.ingress_ips == old.ingress_ips or not will_be.nodes
         compared = ServiceAnnouncement(key, has_endpoints=True, before=was, after=will_be)
@@ -52,9 +52,11 @@ class AnnouncementChanges:
         if not will_be.layer2 or (not was.layer2 and (will_be.bgp or not was.bgp)):
             return ""
         reached = min(self._list_reach(self._old, old, was.layer2)) if was.layer2 else Reach.LAN
-        choices = dict(self._new.list_advertisements(key, will_be.layer2))
-        for address in addresses_in_status(new):
-            reach = self._interfaces.find_reach(choices.items(), address)
+        reaches = self._list_reach(self._new, new, will_be.layer2)
+        for address, reach in zip(addresses_in_status(new), reaches, strict=True):
+            if reach is Reach.LAN:
+                continue
+            choices = dict(self._new.list_advertisements(key, will_be.layer2))
             if reach < min(reached, Reach.UNKNOWN):
                 return explain_reach(reach, choices.items(), address)
             if reach is Reach.UNKNOWN and choices != dict(self._old.list_advertisements(key, was.layer2)):
@@ -71,7 +73,7 @@ class AnnouncementChanges:
         """Return whether a Service would have an address that no node announces."""
         if not (service := self._after[key]).ingress_ips:
             return False
-        will_be = self._new.announce(key)
+        will_be = self._new.announce(key, is_ordered=False)
         return not will_be.bgp and Reach.NO_INTERFACE in self._list_reach(self._new, service, will_be.layer2)
 
     def describe_unknown(self) -> list[str]:

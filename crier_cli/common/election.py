@@ -19,7 +19,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions
+from crier.election.candidate_list import collect_nodes
+from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions, decide_lazily
 from crier.election.cluster_state import ClusterView, Configuration, find_announcing_nodes, group_by_service
 from crier.election.move_causes import MoveCause
 from crier.election.moves import GroupMember, Move, find_move, find_preferred_nodes, find_ready_nodes
@@ -100,6 +101,10 @@ class Election:
         """Return the decision for a Service; one without candidates if the election has ignored it."""
         return self.plan.decisions.get(key) or ServiceDecision(key)
 
+    def list_decisions(self) -> Iterator[ServiceDecision]:
+        """Yield the decision for each Service, sorted, with lazy candidates."""
+        return (read_lazy_decision(self.plan, key) for key in sorted(self.plan.services))
+
     def choose_owner(self, decision: ServiceDecision) -> Choice | None:
         """Return the node that should have a Service's VIPs, with the reason; None if there is none."""
         present = next(filter(None, map(self.owners.get, decision.addresses)), None)
@@ -136,7 +141,7 @@ class Election:
         """Return the move that a Service's VIPs should make from their owner; None if they should stay."""
         if not decision.tiers:
             return None  # a hash elects the owner
-        group = [self.plan.decisions[key] for key in sorted(self._find_group(decision))]
+        group = [read_lazy_decision(self.plan, key) for key in sorted(self._find_group(decision))]
         if (move := self._find_move(group, owner, is_forced=False)) is None:
             return None
         if not self.options.planned_moves:
@@ -188,7 +193,7 @@ class Election:
         members = []
         for decision in group:
             key, (facts, doubts) = decision.service, self._list_move_facts([decision], owner)
-            tiers = [*map(frozenset, split_into_tiers(decision.candidates, decision.tiers))]
+            tiers = [*map(collect_nodes, split_into_tiers(decision.candidates, decision.tiers))]
             preferred = find_preferred_nodes(tiers, facts, doubts, owner="" if is_forced else owner)
             members.append(GroupMember(self.view.services[key], self.view.slices.get(key, ()), preferred))
         return find_move(owner, members, self.view.nodes, self.cluster.read_at, is_forced=is_forced)
@@ -253,6 +258,15 @@ class Election:
                 for name, objection in sorted(decision.excluded.items())
             )
         return decision.objection.text if decision.objection else ""
+
+
+def read_lazy_decision(l2_plan: L2Plan, key: str) -> ServiceDecision:
+    """Return `l2_plan.decisions[key]`, but spare the hash of each node until the candidates are iterated."""
+    planned = l2_plan.services[key]
+    if planned.objection is not None:
+        return l2_plan.decisions[key]
+    selection = l2_plan.selections[planned.selection_index]
+    return decide_lazily(planned.service, planned.ips, planned.slices, selection, planned.placed_on)
 
 
 def _explain_affinity(move: Move, owner: str) -> str:

@@ -61,7 +61,7 @@ class Survey:
             if node not in self.avoided_nodes
         }
         services = set[str]().union(*by_node.values())
-        for vip in self.vips if services else ():
+        for vip in [vip for vip in self.vips if not services.isdisjoint(vip.services)]:
             for node in by_node.keys() & {*vip.answering, *vip.serving_nodes}:
                 services -= set(vip.services) - by_node[node]
         return services

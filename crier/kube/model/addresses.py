@@ -36,7 +36,9 @@ def parse_address(text: str) -> Address:
     """
     try:
         # This is ten times as fast as `ip_address`, which matters for tens of thousands of addresses.
-        return IPv4Address(int.from_bytes(socket.inet_pton(socket.AF_INET, text), "big"))
+        if ":" not in text:
+            return IPv4Address(int.from_bytes(socket.inet_pton(socket.AF_INET, text), "big"))
+        address: Address = IPv6Address(int.from_bytes(socket.inet_pton(socket.AF_INET6, text), "big"))
     except (OSError, ValueError):
         address = ip_address(text)
     if isinstance(address, IPv6Address):

@@ -18,6 +18,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Self
 
+from crier.election.candidate_list import collect_nodes
 from crier.election.candidates import (
     NodeExclusion,
     ServiceOptions,
@@ -42,6 +43,7 @@ from crier_cli.check.preflight.settings import (
 )
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.stock import CONTROL_PLANE_TOLERATIONS
+from crier_cli.common.election import read_lazy_decision
 from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects, selects_or_invalid
 from speaker.controlplane.bgp.routes import RoutePlanner
 from speaker.controlplane.bgp.service_routes import NotRouted, RouteDecision
@@ -154,13 +156,19 @@ class CrierSpeakers:
             families = {peer.name: peer.versions for peer in node_configuration.peers_of(nodes[0])}
             yield _RoutingGroup(frozenset(each.name for each in nodes), families, routes.decisions)
 
-    def announce(self, key: str) -> Announcement:
-        """Return the nodes that would announce a Service, in layer 2 and to each BGP peer."""
+    def announce(self, key: str, *, is_ordered: bool = True) -> Announcement:
+        """Return the nodes that would announce a Service, in layer 2 and to each BGP peer.
+
+        `is_ordered`: the layer 2 nodes have the order of the election, which costs a hash for each.
+        """
         service = self._view.services[key]
         # With the policy Local, only the nodes with a pod may announce.  None means all nodes.
         allowed_nodes = find_nodes_allowed_by_endpoints(service, self._slices.get(key, _ON_EVERY_NODE))
         routes = self._list_routes(key, parse_status_addresses(service) or (), allowed_nodes)
-        return Announcement(service.ingress_ips, self._elect(key, allowed_nodes), tuple(routes))
+        nodes = self._elect(key, allowed_nodes)
+        return Announcement(
+            service.ingress_ips, tuple(nodes if is_ordered else collect_nodes(nodes)), tuple(routes)
+        )
 
     def list_advertisements(
         self, key: str, nodes: Iterable[str]
@@ -199,12 +207,12 @@ class CrierSpeakers:
         """
         return self._with_real_endpoints if key in self._slices else self._with_assumed_endpoints
 
-    def _elect(self, key: str, allowed_nodes: frozenset[str] | None) -> tuple[str, ...]:
+    def _elect(self, key: str, allowed_nodes: frozenset[str] | None) -> Sequence[str]:
         """Return the nodes that may respond to ARP or NDP for a Service, best first."""
         layer2 = self._choose_plan(key)
         if key not in layer2.services:  # Crier does not serve it
             return ()
-        decision = layer2.decisions[key]
+        decision = read_lazy_decision(layer2, key)
         if isinstance(decision.objection, ServedByNode):  # the VIP is a node's own, so its kernel responds
             return tuple(dict.fromkeys(decision.objection.nodes))
         candidates = decision.candidates
@@ -222,7 +230,7 @@ class CrierSpeakers:
         layer2 = self._choose_plan(key)
         if key not in layer2.services:
             return NotAnnounceable.OTHER_CLASS.text
-        reason = layer2.decisions[key].why_not_candidate(node)
+        reason = read_lazy_decision(layer2, key).why_not_candidate(node)
         return reason.text if reason else "another Service with the same address has its pods on other nodes"
 
     def explain_bgp(self, key: str, node: str, route: Route) -> str:

@@ -286,7 +286,7 @@ class Snapshot:
         owners = {state.owner for state in map(self._states.get, decision.addresses) if state}
         return ServicePlacement(
             addresses=decision.addresses,
-            candidates=() if is_own else decision.candidates,
+            candidates=() if is_own else tuple(decision.candidates),
             objection=decision.objection.text if decision.objection else None,
             nodes={} if is_own else {name: why.text for name, why in sorted(decision.excluded.items())},
             bgp=_describe_routes(routes.decisions.get(key) or RouteDecision(key)),

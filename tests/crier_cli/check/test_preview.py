@@ -17,6 +17,7 @@ import yaml
 from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD as GRACE
 from allocator.addresses.reconcile import Allocator
 from allocator.config.validation import DECODERS
+from crier.election import node_order
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import HostDocument, SpeakerInterface
 from crier.kube import resources as api
@@ -121,6 +122,11 @@ def test_a_lost_announcement_is_a_change(cluster):
     for_other_pool = manifest("L2Advertisement", "all", {"ipAddressPools": ["other"]})
     result = preview(cluster, for_other_pool)
     assert (kinds(result), result.findings) == ({"web": "unannounced"}, ())
+
+
+def test_the_preview_computes_no_order_of_nodes(cluster, monkeypatch):
+    monkeypatch.delattr(node_order, "sha256")  # it would take a hash for each Service and node
+    assert not preview(cluster, pool_manifest("more", "192.0.2.9/32")).changes
 
 
 def test_a_pool_that_overlaps_one_of_the_cluster_is_an_error(cluster):

@@ -32,13 +32,13 @@ from crier.kube.model.states import ServiceStatus
 from crier.ops.text import short_list
 
 
-def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
-    """Return a line for each address of a Service, sorted."""
-    return tuple(line for line, _ in judge_vips(cluster))
+def vip_lines(cluster: ClusterState, service: str = "") -> tuple[VipLine, ...]:
+    """Return a line for each address of all Services, or of one, sorted."""
+    return tuple(line for line, _ in judge_vips(cluster, service=service))
 
 
 def judge_vips(
-    cluster: ClusterState, changing: AbstractSet[str] = frozenset()
+    cluster: ClusterState, changing: AbstractSet[str] = frozenset(), service: str = ""
 ) -> Iterator[tuple[VipLine, VipHealth]]:
     """Yield the row and the health of each VIP, by address.  `changing`: the Services that start or move."""
     cluster = cluster.read_part
@@ -48,7 +48,7 @@ def judge_vips(
     # advertisement or peer that Crier refuses as invalid (`refused`).
     obstacles = read_obstacles(cluster)
     refused = find_refused_objects(cluster) if obstacles else []
-    for reported in observe_vips(cluster):
+    for reported in observe_vips(cluster, service):
         observed, services = reported, reported.services
         layer2_nodes = sorted({node for key in services for node in announcing.get(key, ())})
         if _is_announced_elsewhere(cluster, observed, layer2_nodes, obstacles.get(observed.service)):

@@ -21,7 +21,10 @@ from crier.ops.text import format_age, format_ranges
 
 def judge_clients(observed: Observations, announced: VipHealth) -> VipHealth:
     """Return the health of a VIP whose packets reach its nodes."""
-    reports = [(node, each) for node in observed.serving_nodes for each in observed.clients.get(node, ())]
+    nodes = observed.select_serving(observed.clients)
+    reports = [(node, each) for node in nodes for each in observed.clients[node]]
+    if not reports:
+        return announced
     is_served = any(each.state in (SERVED, PARTIAL) for _, each in reports)
     if not (faults := [(node, each) for node, each in reports if each.is_faulty]):
         ports = [each for _, each in reports]
