@@ -7,6 +7,7 @@ would attract the replies.  This module adds an artificial endpoint to such Serv
 
 from __future__ import annotations
 
+from collections import ChainMap
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -43,4 +44,6 @@ class UnreadySenders:
             with suppress(EgressMistake):
                 if service is not None and read_egress(service) and not has_usable_endpoint(slices):
                     self._slices[key] = (*slices, _ANYWHERE)
-        return replace(view, slices={**view.slices, **self._slices}) if self._slices else view
+        if not self._slices:
+            return view
+        return replace(view, slices=ChainMap(self._slices.copy(), view.slices))  # type: ignore[arg-type]

@@ -1,12 +1,109 @@
-"""Keeps dictionaries in which a missing key stands for the value None."""
+"""Dictionaries for state of which little changes at a time, such as one of 10,000 Services."""
 
-from typing import TypeVar
+from __future__ import annotations
+
+from collections.abc import ItemsView, Iterator, Mapping, MutableMapping, ValuesView
+from itertools import chain, compress
+from operator import is_not
+from typing import Any, Final, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
 
+_SHARDS: Final = 127
+"""About the square root of 10,000 keys.  A prime, so that the hashes in a shard end differently."""
+_MISSING: Final = object()
+_EMPTY_SHARD: Final[dict[Any, Any]] = {}
 
-def set_or_remove(values: dict[K, V], key: K, value: V | None) -> None:
+
+class CopyOnWriteDict(MutableMapping[K, V]):  # noqa: PLW1641
+    """A dictionary that is cheap to copy, and to compare with its copies (`find_changed_keys`).
+
+    The keys are spread over shards by their hash, so they have no order.  A copy shares each shard with its
+    original until one of both writes to it.
+    """
+
+    __slots__ = ("_private", "_shards")
+
+    def __init__(self) -> None:
+        self._shards: list[dict[K, V]] = [_EMPTY_SHARD] * _SHARDS
+        self._private: set[int] = set()
+        """The indexes of the shards that no other dictionary has."""
+
+    def copy(self) -> CopyOnWriteDict[K, V]:
+        other: CopyOnWriteDict[K, V] = CopyOnWriteDict()
+        other._shards, self._private = self._shards.copy(), set()
+        return other
+
+    def _find_writable_shard(self, key: K) -> dict[K, V]:
+        if (index := hash(key) % _SHARDS) not in self._private:
+            self._shards[index] = self._shards[index].copy()
+            self._private.add(index)
+        return self._shards[index]
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self._find_writable_shard(key)[key] = value
+
+    def __delitem__(self, key: K) -> None:
+        del self._find_writable_shard(key)[key]
+
+    def __getitem__(self, key: K) -> V:
+        return self._shards[hash(key) % _SHARDS][key]
+
+    def __contains__(self, key: Any) -> bool:
+        return key in self._shards[hash(key) % _SHARDS]
+
+    def __iter__(self) -> Iterator[K]:
+        return chain.from_iterable(self._shards)
+
+    def __len__(self) -> int:
+        return sum(map(len, self._shards))
+
+    def __eq__(self, other: object) -> bool:
+        return self._shards == other._shards if isinstance(other, CopyOnWriteDict) else super().__eq__(other)
+
+    def __repr__(self) -> str:
+        return repr(dict(self))
+
+    def values(self) -> ValuesView[V]:
+        return _Values(self)
+
+    def items(self) -> ItemsView[K, V]:
+        return _Items(self)
+
+
+class _Values(ValuesView[V]):
+    """Iterates as fast as a `dict`.  The base class would look up each key."""
+
+    _mapping: CopyOnWriteDict[Any, V]
+
+    def __iter__(self) -> Iterator[V]:
+        return chain.from_iterable(map(dict.values, self._mapping._shards))
+
+
+class _Items(ItemsView[K, V]):
+    """See `_Values`."""
+
+    _mapping: CopyOnWriteDict[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return chain.from_iterable(map(dict.items, self._mapping._shards))
+
+
+def find_changed_keys(before: Mapping[K, object], after: Mapping[K, object]) -> set[K]:
+    """Return the keys that were added or removed, or whose value is another object, even an equal one."""
+    if before is after:
+        return set()
+    if isinstance(before, CopyOnWriteDict) and isinstance(after, CopyOnWriteDict):
+        old, new = before._shards, after._shards
+        pairs = compress(zip(old, new, strict=True), map(is_not, old, new))
+        return {key for pair in pairs for key in find_changed_keys(*pair)}
+    changed = {key for key, value in after.items() if before.get(key, _MISSING) is not value}
+    return changed | (before.keys() - after.keys())
+
+
+def set_or_remove(values: MutableMapping[K, V], key: K, value: V | None) -> None:
+    """Set a value, or remove the key if the value is None."""
     if value is None:
         values.pop(key, None)
     else:

@@ -251,10 +251,10 @@ class DataPlaneCore:
 
     def apply_desired_state(self, state: DecodedState, clock: Callable[[], float]) -> Effects:
         """Apply a new desired state.  Yields checkpoints."""
-        old_blocks, blocks = self.desired.blocks, state.blocks
+        has_same_blocks = state.has_same_blocks_as(self.desired)
         self.desired, self.peer_protocol.vip_text_by_bytes = state, state.vip_text_by_bytes
-        if blocks != old_blocks:  # the packet filter passes VIPs in blocks of 8 addresses
-            yield SetPacketFilter(blocks, self.self_checks.control_addresses)
+        if not has_same_blocks:  # the packet filter passes VIPs in blocks of 8 addresses
+            yield SetPacketFilter(state.blocks, self.self_checks.control_addresses)
         if state.node_count:  # without Kubernetes, only gossip shows the candidates
             self.ownership.trust_candidates()
         # The metadata lists the networks of VIPs on which this node has no working interface.  While the VIPs
@@ -279,7 +279,7 @@ class DataPlaneCore:
         # None: the control plane has sent a complete state, in which any VIP may have changed.
         if addresses is None:
             removed = [address for address in self.ownership.addresses() if address not in state.entries]
-            addresses = (*removed, *state.entries)
+            addresses = (*removed, *sorted(state.entries))
         # An *entry* lists the nodes that may own a VIP.  Services that share a VIP can have one each.
         changes: dict[str, tuple[Vip, ...]] = {}
         for number, address in enumerate(addresses, 1):

@@ -20,6 +20,7 @@ import msgspec
 from crier.election.node_order import insert_by_metallb_hash, sort_by_metallb_hash
 from crier.net.bpf import block
 from crier.net.packets import ip_to_bytes
+from crier.ops.dicts import CopyOnWriteDict, find_changed_keys, set_or_remove
 from speaker.dataplane.l2.links import Subnet
 from speaker.dataplane.l2.subnets import parse_subnets
 from speaker.ipc.candidates import add_candidates
@@ -58,8 +59,6 @@ class _VipKind(NamedTuple):
     """All that the indexes of `DecodedState` need to know of a VIP.  Thousands of VIPs are of one kind."""
 
     address_length: int
-    block: int
-    """The number of the small, aligned range of addresses that contains the VIP, for the packet filter."""
     network_id: int
     subnets: tuple[str, ...]
     is_candidate: bool
@@ -67,20 +66,23 @@ class _VipKind(NamedTuple):
 
     @classmethod
     def of(cls, vip: Vip, address: bytes, node: str) -> _VipKind:
-        return cls(len(address), block(address), vip.network_id, vip.subnets, node in vip.candidates)
+        return cls(len(address), vip.network_id, vip.subnets, node in vip.candidates)
 
 
 @dataclass(slots=True)
 class DecodedState:
     """The desired state after decoding, with the indexes that the data plane needs."""
 
-    entries: dict[str, tuple[Vip, ...]] = field(default_factory=dict)
+    entries: CopyOnWriteDict[str, tuple[Vip, ...]] = field(default_factory=CopyOnWriteDict)
     """The `Vip` entries of the desired state, by address.  An address has several if Services share it but
     differ in candidates."""
-    vip_text_by_bytes: dict[bytes, str] = field(default_factory=dict)
+    vip_text_by_bytes: CopyOnWriteDict[bytes, str] = field(default_factory=CopyOnWriteDict)
     """The text of each address, by its bytes."""
     kinds: dict[_VipKind, tuple[int, Vip]] = field(default_factory=dict)
     """For each kind of VIP, the number of entries and an example."""
+    block_sizes: CopyOnWriteDict[tuple[int, int], int] = field(default_factory=CopyOnWriteDict)
+    """The number of entries in each *block*, a small, aligned range of addresses for the packet filter.  The
+    key is the address length in bytes, and the block's number."""
     generation: int = 0
     """The serial number of the desired state."""
     node_count: int = 0
@@ -103,6 +105,7 @@ class DecodedState:
         kind = _VipKind.of(vip, address, node)
         count, example = self.kinds.get(kind, (0, vip))
         self.kinds[kind] = count + 1, example
+        self._count_in_block(address, 1)
 
     def remove(self, address: str, node: str) -> None:
         """Remove all entries of an address, if it has any."""
@@ -113,13 +116,22 @@ class DecodedState:
                 self.kinds[kind] = count - 1, example
             else:
                 del self.kinds[kind]
+            self._count_in_block(packed, -1)
+
+    def _count_in_block(self, address: bytes, increase: int) -> None:
+        key = len(address), block(address)
+        set_or_remove(self.block_sizes, key, self.block_sizes.get(key, 0) + increase or None)
+
+    def has_same_blocks_as(self, other: DecodedState) -> bool:
+        ours, theirs = self.block_sizes, other.block_sizes
+        return all(key in ours and key in theirs for key in find_changed_keys(theirs, ours))
 
     @property
     def blocks(self) -> dict[int, set[int]]:
         """The address blocks that contain VIPs, for the packet filter, by the address length in bytes."""
         blocks: dict[int, set[int]] = {}
-        for kind in self.kinds:
-            blocks.setdefault(kind.address_length, set()).add(kind.block)
+        for address_length, number in self.block_sizes:
+            blocks.setdefault(address_length, set()).add(number)
         return blocks
 
     @property
@@ -198,7 +210,8 @@ class DesiredStateDecoder:
         state.generation, state.changed = message.generation, message.addresses
         state.leaving, state.cordoned, state.claimed = previous.leaving, previous.cordoned, previous.claimed
         state.entries, state.vip_text_by_bytes = previous.entries.copy(), previous.vip_text_by_bytes.copy()
-        state.kinds, state.node_count = previous.kinds.copy(), previous.node_count
+        state.kinds, state.block_sizes = previous.kinds.copy(), previous.block_sizes.copy()
+        state.node_count = previous.node_count
         for address in message.addresses:
             state.remove(address, self._node)
         # Each new entry ranks all nodes, so batches are shorter in a large cluster.

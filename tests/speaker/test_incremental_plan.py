@@ -82,7 +82,7 @@ class RandomCluster:
     def change_service(self, number):
         rng = self.rng
         ips = [f"10.20.30.{number + (rng.random() < 0.1)}"]  # a tenth take the next Service's address
-        ips += [f"fc00:f853:ccd:e799::{number}"] if rng.random() < 0.2 else []
+        ips += [f"fc00:f853:ccd:e799::{number}0"] if rng.random() < 0.2 else []
         made = service(f"s{number}", *ips, local=rng.random() < 0.5, placed_on=rng.choice(NODES))
         self.services[number] = replace(made, ports=(ServicePort(rng.choice(("TCP", "UDP")), number + 1),))
 
@@ -115,6 +115,8 @@ class Speaker:
         self.planner = L2Planner("a", ServiceOptions())
         self.dataplane = DataPlane(DataPlaneSettings("a"), None, Excluded(()))
         self.dataplane.l2.layer2.list_responding_interfaces = lambda _: ("eth0",)
+        self.filtered_blocks = None
+        self.dataplane.l2.set_filter = self.note_filter
         self.reported = DataPlaneState(hello_of("a", membership=False))  # without gossip
         self.reported.store_report(NodeAddresses((InterfaceAddress("10.20.30.250", "eth0"),)))
         self.announced = AnnouncedServices("a")
@@ -122,6 +124,9 @@ class Speaker:
         self.balancer = self.new_balancer()
         self.sent = None
         self.message_types = []
+
+    def note_filter(self, _addresses):
+        self.filtered_blocks = self.dataplane.core.desired.blocks
 
     def new_balancer(self):
         return Balancer(
@@ -172,6 +177,8 @@ async def check_against_a_fresh_start(speaker, cluster_view):
     decoded = DecodedState()
     list(DesiredStateDecoder("a").decode(transmit(speaker.sent, messages.decode_from_controlplane), decoded))
     assert describe(speaker.dataplane.core.desired) == describe(decoded)
+    assert speaker.dataplane.l2.layer2._vips == set(decoded.vip_text_by_bytes)
+    assert speaker.filtered_blocks == decoded.blocks
 
     complete = await speaker.dataplane.reports._vip_report.make(speaker.sent.generation)
     assert speaker.reported.vips == transmit(complete, messages.decode)

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 
 from crier.election.cluster_state import parse_status_addresses
 from crier.kube.model.service import Service
+from crier.ops.dicts import find_changed_keys
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.bgp.service_routes import NotRouted, RouteDecision
@@ -33,12 +34,7 @@ class AnnouncedByBgp:
     def update(self, routes: Routes, services: Mapping[str, Service]) -> list[Assigned | Withdrawn]:
         """Return which Services this node has started or stopped announcing since the last call."""
         decisions = routes.decisions
-        if decisions is self._decisions:
-            return []
-        changed = sorted(
-            [key for key, decision in decisions.items() if self._decisions.get(key) is not decision]
-            + [key for key in self._decisions if key not in decisions]
-        )
+        changed = sorted(find_changed_keys(self._decisions, decisions))
         self._decisions = decisions
         return [
             change for key in changed for change in self._compare(key, decisions.get(key), services.get(key))

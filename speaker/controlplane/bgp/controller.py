@@ -35,6 +35,7 @@ from crier.kube.resources import Resource
 from crier.kube.watch import Mirror
 from crier.ops import logs
 from crier.ops.containment import Failures
+from crier.ops.dicts import CopyOnWriteDict, find_changed_keys, set_or_remove
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.bgp import config
 from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodesWatch
@@ -45,6 +46,7 @@ from speaker.controlplane.bgp.config import ActiveBgpConfig, Fault
 from speaker.controlplane.bgp.native import NativeBackend
 from speaker.controlplane.bgp.new_pods import NewPods
 from speaker.controlplane.bgp.routes import RoutePlanner, Routes
+from speaker.controlplane.bgp.service_routes import RouteDecision
 from speaker.controlplane.bgp.substitutes import Substitutes
 from speaker.controlplane.bgp.turns import RECHECK_INTERVAL, Turns, format_annotation, parse_annotation
 from speaker.controlplane.cluster.watches import Watches
@@ -120,6 +122,8 @@ class BgpController:
         self._configured_peers: tuple[BgpPeer, ...] = ()
         self._peers: tuple[BgpPeer, ...] = ()
         """The peers with the settings that their sessions have now: old ones, until this node's turn."""
+        self._conflicting: dict[str, RouteDecision] = {}
+        """The decisions for the Services whose BGPAdvertisements conflict."""
         self._conflict_faults: tuple[Fault, ...] = ()
         """Conflicts between BGPAdvertisements that appear only when a Service matches several of them."""
         self._reported_faults: frozenset[Fault] = frozenset()
@@ -128,7 +132,7 @@ class BgpController:
         self._substitute_nodes: frozenset[str] = frozenset()
         """While this node cannot serve: the nodes that can."""
         self.routes = Routes()
-        self._announced_to: Mapping[str, tuple[str, ...]] = {}
+        self._announced_to = CopyOnWriteDict[str, tuple[str, ...]]()
         """For each Service, the names of the peers that get its routes."""
 
     async def run(self) -> None:
@@ -197,14 +201,21 @@ class BgpController:
             # `Local` Services whose first pod here is still unknown to kube-proxy.
             with_new_pod=self._new_pods.find_waiting(view) if self._configured_peers else frozenset(),
         )
-        if routes is not self.routes:
-            self.routes = routes
-            self._announced_to = {
-                key: decision.peers for key, decision in routes.decisions.items() if decision.peers
-            }
-            self._conflict_faults = _find_conflict_faults(routes)
+        self._store_routes(routes)
         self._choose_peers()
         self.backend.apply(self._peers, self.routes.by_peer, node)
+
+    def _store_routes(self, routes: Routes) -> None:
+        changed = find_changed_keys(self.routes.decisions, routes.decisions)
+        self.routes = routes
+        if not changed:
+            return
+        self._announced_to = self._announced_to.copy()
+        for key in changed:
+            decision = routes.decisions.get(key) or RouteDecision(key)
+            set_or_remove(self._announced_to, key, decision.peers or None)
+            set_or_remove(self._conflicting, key, decision if decision.advertisement_conflicts else None)
+        self._conflict_faults = _find_conflict_faults(self._conflicting)
 
     def has_peers(self, node: Node | None) -> bool | None:
         """Return whether a BGPPeer selects a node; None while the configuration has not been read."""
@@ -429,9 +440,9 @@ class BgpController:
         )
 
 
-def _find_conflict_faults(routes: Routes) -> tuple[Fault, ...]:
+def _find_conflict_faults(decisions: Mapping[str, RouteDecision]) -> tuple[Fault, ...]:
     """Return each conflict between BGPAdvertisements once, with an affected Service as an example."""
-    conflicts = ((why, key) for key, each in routes.decisions.items() for why in each.advertisement_conflicts)
+    conflicts = ((why, key) for key, each in decisions.items() for why in each.advertisement_conflicts)
     # The last pair wins, so each conflict keeps its first Service by name.
     examples = dict(sorted(conflicts, reverse=True))
     return tuple(

@@ -6,7 +6,7 @@ If one of 10,000 routes changes, the session finds it without comparing the othe
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping
+from collections.abc import Mapping, MutableMapping
 from typing import TypeVar
 
 from bgp_lite.prefix import Prefix
@@ -64,7 +64,7 @@ def diff_route_tables(
     return result
 
 
-def apply_changes(table: dict[K, V], changes: Mapping[K, V | None]) -> None:
+def apply_changes(table: MutableMapping[K, V], changes: Mapping[K, V | None]) -> None:
     """Set the new values in `table`, and remove the keys whose new value is None."""
     for key, value in changes.items():
         set_or_remove(table, key, value)

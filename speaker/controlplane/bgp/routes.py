@@ -30,6 +30,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.ops.containment import Boundary, Failures
+from crier.ops.dicts import CopyOnWriteDict
 from crier.policy.other_hosts import AddressUser
 from speaker.controlplane.bgp.alternatives import Alternatives
 from speaker.controlplane.bgp.config import BgpConfiguration
@@ -50,7 +51,7 @@ class Routes:
 
     by_peer: Mapping[str, Mapping[Prefix, Path]] = field(default_factory=dict)
     """The routes for each peer, by the peer's name."""
-    decisions: Mapping[str, RouteDecision] = field(default_factory=dict)
+    decisions: CopyOnWriteDict[str, RouteDecision] = field(default_factory=CopyOnWriteDict)
     """The decisions by `namespace/name`, without Services of another loadBalancerClass."""
 
 
@@ -124,7 +125,7 @@ class RoutePlanner:
             self._update_table(peer, changed_prefixes)
         all_decisions = self._last.decisions
         if decisions:
-            all_decisions = dict(all_decisions)
+            all_decisions = all_decisions.copy()
             apply_changes(all_decisions, decisions)
         self._last = Routes(dict(self._tables), all_decisions)
         return self._last

@@ -22,6 +22,7 @@ from weakref import WeakValueDictionary
 from crier.kube.model.endpoints import Endpoint, EndpointNodes, EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.watch import Mirror
+from crier.ops.dicts import CopyOnWriteDict
 
 ELSEWHERE: Final = "-"
 """Replaces the name of any node that does not exist.  No node can have this name."""
@@ -51,7 +52,7 @@ class EndpointTable:
     def __init__(self, slices: Mirror[EndpointNodes], nodes: Mirror[Node], me: str) -> None:
         """`slices` must have been created with `keep_changes=True`, and nothing else may take its changes."""
         self._me = me
-        self.by_service: dict[str, tuple[EndpointSlice, ...]] = {}
+        self.by_service = CopyOnWriteDict[str, tuple[EndpointSlice, ...]]()
         """The endpoints of each Service that are ready, serving or on this node, by `namespace/name`."""
         self._slices = slices
         self._nodes = nodes

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from crier.election.candidates import ServiceDecision
 from crier.election.reasons import Limit, UsedByNode
-from crier.ops.dicts import set_or_remove
+from crier.ops.dicts import CopyOnWriteDict, set_or_remove
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import VipStatus
@@ -113,9 +113,9 @@ class AnnouncedServices:
         """The Services that this node announces, by `namespace/name`."""
         self.is_current = False
         """True if the data plane has applied the newest plan.  Then `services` is complete."""
-        self.interfaces: Mapping[str, tuple[str, ...]] = {}
+        self.interfaces = CopyOnWriteDict[str, tuple[str, ...]]()
         """The interfaces of each Service, for ServiceL2Status.  After a change, this is a new mapping."""
-        self.stand_in_nodes: Mapping[str, str] = {}
+        self.stand_in_nodes = CopyOnWriteDict[str, str]()
         """Those Services in `interfaces` that belong to another node, each with that node.  After a change,
         this is a new mapping."""
 
@@ -152,7 +152,7 @@ class AnnouncedServices:
     def _store(self, changed: Mapping[str, _LocalState]) -> None:
         if not changed:
             return
-        interfaces, stand_ins = dict(self.interfaces), dict(self.stand_in_nodes)
+        interfaces, stand_ins = self.interfaces.copy(), self.stand_in_nodes.copy()
         for key, state in changed.items():
             set_or_remove(self._states, key, None if state == _UNINVOLVED else state)
             set_or_remove(self.services, key, state.announced)

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -46,15 +46,13 @@ from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.service import Service
 from crier.ops.containment import Failures
+from crier.ops.dicts import CopyOnWriteDict, find_changed_keys, set_or_remove
 from crier.policy.other_hosts import AddressUser
 from speaker.controlplane.l2.vip_room import MessageBudget
 from speaker.controlplane.l2.vip_table import VipTable
 from speaker.ipc.candidates import add_candidates, list_vips
 from speaker.ipc.messages import GroupedVip, GroupedVips, NodeGroup, Vip
 from speaker.ipc.sorted_vips import find_entries
-
-HISTORY_LENGTH: Final = 16
-"""Number of earlier plans with which a plan can be compared cheaply."""
 
 
 class PlannedService(msgspec.Struct, frozen=True, gc=False):
@@ -83,45 +81,23 @@ class ServiceChange(NamedTuple):
     after: PlannedService | None
 
 
-class _PlanDiff(NamedTuple):
-    """The difference between a plan and the next one."""
-
-    start: object
-    """`L2Plan.identity` of the earlier plan."""
-    services: AbstractSet[str]
-
-
 @dataclass(frozen=True, eq=False)
 class L2Plan:
     """The VIPs for the data plane, and the decisions behind them."""
 
     grouped: GroupedVips = field(default_factory=GroupedVips)
-    services: dict[str, PlannedService] = field(default_factory=dict)
+    services: CopyOnWriteDict[str, PlannedService] = field(default_factory=CopyOnWriteDict)
     """The Services, by `namespace/name`.  Omits Services of another loadBalancerClass.  It is the same
     object as in the plan before if only nodes have changed."""
     selections: tuple[NodeSelection, ...] = ()
     """For each set of L2Advertisements, the nodes that it selects."""
     cordoned: frozenset[str] = frozenset()
     """The nodes that `--balance` avoids because they may go soon; none without planned moves."""
-    identity: object = field(default_factory=object)
-    """A token that identifies this plan in the history of later plans, without keeping the plan in memory."""
-    history: tuple[_PlanDiff, ...] = ()
-    """The latest steps that have led to this plan, the newest first."""
 
     def list_changes(self, earlier: L2Plan) -> list[ServiceChange]:
-        """Return the Services that differ from an earlier plan.  For a recent one, only they are visited."""
-        if self.services is earlier.services:
-            return []
-        keys: set[str] = set()
-        for step in self.history:
-            keys |= step.services
-            if step.start is earlier.identity:
-                break
-        else:
-            # The earlier plan is not in the history, so compare all Services.
-            keys = self.services.keys() | earlier.services.keys()
-        pairs = ((key, earlier.services.get(key), self.services.get(key)) for key in sorted(keys))
-        return [ServiceChange(key, before, after) for key, before, after in pairs if before is not after]
+        """Return the Services that differ from an earlier plan."""
+        keys = sorted(find_changed_keys(earlier.services, self.services))
+        return [ServiceChange(key, earlier.services.get(key), self.services.get(key)) for key in keys]
 
     @property
     def vips(self) -> tuple[Vip, ...]:
@@ -278,21 +254,16 @@ class L2Planner:
         for key, planned in updates.items():
             before = services.get(key)
             self._vips.replace(key, before.vips if before else (), planned.vips if planned else ())
-            if planned is not None:
-                services[key] = planned
-            elif before is not None:
-                del services[key]
+            set_or_remove(services, key, planned)
         self._vips.merge_changes(lambda key: services[key].service.created)
         selected = (self._selections[ads].restrict_to_subnets(zones) for ads, zones in self._groups)
         groups = tuple(NodeGroup(each.tiers, each.interfaces, each.network_id, each.lan) for each in selected)
         grouped = GroupedVips(frozenset(self._nodes), groups, self._vips.vips)
-        step = _PlanDiff(self._plan.identity, frozenset(updates))
         return L2Plan(
             grouped,
             services if updates else self._plan.services,
             tuple(self._selections),
             cordoned=find_cordoned_nodes(self._nodes) if self._options.planned_moves else frozenset(),
-            history=(step, *self._plan.history[: HISTORY_LENGTH - 1]),
         )
 
     def _update_configuration(self, view: ClusterView) -> bool:

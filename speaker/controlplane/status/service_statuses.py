@@ -200,6 +200,8 @@ class CreateBackoff:
         self._max_pause = max_pause
         self._created: dict[str, tuple[float, float]] = {}
         """For each Service, when its last object was created, and the pause in seconds until the next one."""
+        self._withdrawn: set[str] = set()
+        """The Services that were withdrawn during their first pause, and so are not forgotten yet."""
 
     def ready_at(self, service: str) -> float:
         """Return the time from which the next object may be created for the Service."""
@@ -211,13 +213,16 @@ class CreateBackoff:
         is_first = now - created_at > BACKOFF_RESET_AFTER
         self._created[service] = (now, FIRST_CREATE_PAUSE if is_first else min(pause * 2, self._max_pause))
 
-    def forget_all_except(self, announced: Container[str], now: float) -> None:
+    def forget_withdrawn(self, changed: Iterable[str], announced: Container[str], now: float) -> None:
         """Forget the Services that this node no longer announces: it does not compete for their objects.
 
         The first pause still counts, for a VIP that comes and goes all the time.
         """
-        self._created = {
-            service: (at, pause)
-            for service, (at, pause) in self._created.items()
-            if service in announced or now < at + FIRST_CREATE_PAUSE
-        }
+        candidates, self._withdrawn = self._withdrawn.union(changed), set()
+        for service in candidates:
+            if service in announced:
+                continue
+            if service in self._created and now < self._created[service][0] + FIRST_CREATE_PAUSE:
+                self._withdrawn.add(service)
+            else:
+                self._created.pop(service, None)

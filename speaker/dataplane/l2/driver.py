@@ -12,7 +12,7 @@ import contextlib
 import math
 import socket
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final
 
@@ -141,8 +141,8 @@ class Layer2Driver:
 
     # --------------------------------------------------------------------------------------- requests
 
-    def set_vips(self, addresses: Collection[bytes]) -> None:
-        """Apply all VIPs of the cluster.  Set `vip_subnets` first."""
+    def set_vips(self, addresses: Mapping[bytes, object]) -> None:
+        """Apply all VIPs of the cluster, as keys.  Set `vip_subnets` first."""
         self.layer2.set_vips(addresses)
         subnets = self.subnets.forget_unused_lost(self.vip_subnets, addresses)
         if subnets.lost != self.subnets.lost:

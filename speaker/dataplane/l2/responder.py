@@ -19,6 +19,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct, field
 
 from crier.net import arp, ndp
+from crier.ops.dicts import find_changed_keys
 from speaker.dataplane.l2.budget import FrameBudget
 from speaker.dataplane.l2.gratuitous import GratuitousSchedule, Series
 from speaker.dataplane.l2.links import Interfaces, Link, is_selected
@@ -97,7 +98,10 @@ class Layer2:
         self._interfaces: dict[int, _Interface] = {}
         self._responding: dict[bytes, Interfaces] = {}
         """The VIPs for which this speaker responds, each with its selected interfaces."""
+        self._all_vips: Mapping[bytes, object] = {}
         self._vips: set[bytes] = set()
+        self._removed_vips: set[bytes] = set()
+        """The former VIPs that keep their counters, because this node has still responded for them."""
         self._owner_macs: dict[bytes, Mapping[str, bytes]] = {}
         """For the VIPs for which this speaker stands in: the owner's MAC address on each local interface."""
         self._control_addresses: set[bytes] = set()
@@ -134,14 +138,15 @@ class Layer2:
             self._own_macs.update((interface.link.mac, *interface.link.ports))
         return effects
 
-    def set_vips(self, addresses: Iterable[bytes]) -> None:
-        """Set all VIPs of the cluster.  The driver reports when other senders use them."""
-        wanted = set(addresses)
-        self._vips.clear()  # `ReplyTables.vips` is this object
-        self._vips.update(wanted)
-        for address in self.counters.keys() - wanted:
-            if address not in self._responding:
-                del self.counters[address]
+    def set_vips(self, vips: Mapping[bytes, object]) -> None:
+        """Set all VIPs of the cluster, as keys.  The driver reports when other senders use them."""
+        changed, self._all_vips = find_changed_keys(self._all_vips, vips), vips
+        self._vips -= changed  # in place: `ReplyTables.vips` is this object
+        self._vips.update(address for address in changed if address in vips)
+        removed = (self._removed_vips | changed) - self._vips
+        self._removed_vips = {address for address in removed if address in self._responding}
+        for address in removed - self._removed_vips:
+            self.counters.pop(address, None)
 
     def set_control_addresses(self, addresses: Iterable[bytes]) -> None:
         """Set the addresses of the nodes that get a control.  The driver reports their replies."""

@@ -26,7 +26,7 @@ from crier.kube.model.service import Service
 from crier.ops.metrics import Family, Reported
 from crier.ops.pacing import sleep_until_tick
 from speaker.controlplane.feature import Context, Feature
-from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.l2.plan import L2Plan, ServiceChange
 from speaker.features.clients.history import Counts, PortHistory
 from speaker.features.persistence.feature import ConnectionPersistence
 from speaker.features.persistence.kernel.attempts import AttemptCounters
@@ -53,13 +53,23 @@ _NO_ATTEMPTS: Final = Attempts()
 _Labels: TypeAlias = tuple[str, str, str]
 
 
+def _has_same_ports(change: ServiceChange) -> bool:
+    _, before, after = change
+    if before is None or after is None:
+        return False
+    return (before.service, before.addresses) == (after.service, after.addresses)
+
+
 class ClientHealth(Feature):
     """Reports whether the ports that this node serves reply to their clients."""
 
     def __init__(self, context: Context, persistence: ConnectionPersistence) -> None:
         self._context, self._manager = context, persistence.manager
         self._plan = L2Plan()
-        self._watched_inputs: object = None
+        self._watched_plan = L2Plan()
+        self._watched_keys: set[str] = set()
+        self._watched_subnets: set[str] | None = None
+        """The inputs from which the watched ports were listed last.  The keys are those of Services."""
         self._services: dict[Port, Service] = {}
         """The watched ports, each with its Service."""
         self._histories: dict[Port, PortHistory] = {}
@@ -89,12 +99,13 @@ class ClientHealth(Feature):
                 await self._update_watched_ports(counters)
 
     async def _update_watched_ports(self, counters: AttemptCounters) -> None:
-        context, planned = self._context, self._plan.services
+        context, plan, planned = self._context, self._plan, self._plan.services
         own_addresses = context.dataplane.addresses
         subnets = {each.subnet for each in own_addresses.subnets} if own_addresses else set()
-        announced = {*context.announced_in_layer2, *context.bgp.announced}
-        if (inputs := (planned, announced, subnets)) == self._watched_inputs:
+        if subnets == self._watched_subnets and not self._may_have_other_ports():
+            self._watched_plan = plan
             return
+        announced = (*context.announced_in_layer2, *context.bgp.announced)
         earlier = (service.key for service in self._services.values())
         keys = dict.fromkeys((*announced, *earlier, *(planned if context.settings.balance else ())))
         services = {
@@ -105,8 +116,18 @@ class ClientHealth(Feature):
             if each.protocol in PROTOCOLS
         }
         await trio.to_thread.run_sync(counters.watch, services, subnets)
-        self._watched_inputs = inputs
+        self._watched_plan, self._watched_keys, self._watched_subnets = plan, set(keys), subnets
         self.set_ports(services)
+
+    def _may_have_other_ports(self) -> bool:
+        """Return whether a further Service is announced, or a watched one has changed beyond its pods."""
+        context, watched = self._context, self._watched_keys
+        if not all(map(watched.__contains__, chain(context.announced_in_layer2, context.bgp.announced))):
+            return True
+        return any(
+            (change.key in watched or context.settings.balance) and not _has_same_ports(change)
+            for change in self._plan.list_changes(self._watched_plan)
+        )
 
     def set_ports(self, services: dict[Port, Service]) -> None:
         """Set the watched ports.  Forget those that are gone, and those that another Service has now."""

@@ -25,6 +25,7 @@ from typing import Final, NamedTuple
 import trio
 
 from crier.inspect.port_clients import Port
+from crier.ops.dicts import CopyOnWriteDict, find_changed_keys
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.persistence import probes, vips
 from speaker.features.persistence.kernel import layout, shares
@@ -93,21 +94,24 @@ class VipInputs(NamedTuple):
     settled: AbstractSet[str] = frozenset()
     """The VIPs that this node has had alone for so long that no other node can have one of their UDP flows.
     A datagram of an unknown flow is then a new flow, and needs no search."""
-    announced: AbstractSet[str] | None = None
-    """The VIPs that this node announces, in layer 2 or by BGP; None for all."""
+    announced: Mapping[str, None] | None = None
+    """The VIPs that this node announces in layer 2, as keys; None for all."""
     scope: TrafficScope | None = None
     """Says which VIPs `crier drain` has moved off this node.  Their UDP flows may leave it."""
+    routed: AbstractSet[str] = frozenset()
+    """The VIPs that this node announces by BGP."""
 
 
-def list_vips(inputs: VipInputs) -> Entries:
+def list_vips(inputs: VipInputs) -> CopyOnWriteDict[bytes, bytes]:
     """Return the entries of the map `vips`."""
     # The destination of the test frames between nodes counts as a VIP, and takes one entry.
-    entries = {to_16_bytes(probes.TARGET): layout.Vip(flags=VipFlag.FOR_TESTS).pack()}
+    entries = CopyOnWriteDict[bytes, bytes]()
+    entries[to_16_bytes(probes.TARGET)] = layout.Vip(flags=VipFlag.FOR_TESTS).pack()
     for address, ping_flag in islice(inputs.ping_flags.items(), MAX_VIPS - 1):
         flags = int(ping_flag)
         if address in inputs.settled:
             flags |= VipFlag.SETTLED.value
-        if inputs.announced is not None and address not in inputs.announced:
+        if inputs.announced is not None and address not in inputs.announced and address not in inputs.routed:
             flags |= VipFlag.ELSEWHERE.value  # a client that sends here anyway uses this node as a router
         if inputs.scope is not None and inputs.scope.is_drained_of(address):
             flags |= VipFlag.DRAINED.value
@@ -116,19 +120,22 @@ def list_vips(inputs: VipInputs) -> Entries:
     return entries
 
 
-def _update_vips(entries: Entries, before: VipInputs | None, after: VipInputs) -> Entries:
+def _update_vips(
+    entries: CopyOnWriteDict[bytes, bytes], before: VipInputs | None, after: VipInputs
+) -> CopyOnWriteDict[bytes, bytes]:
     """Return `list_vips(after)`.  If possible, start from `entries`, which were made from `before`."""
     if before is None or before.announced is None or after.announced is None or before.scope != after.scope:
         return list_vips(after)
     if max(len(before.ping_flags), len(after.ping_flags)) >= MAX_VIPS:
         return list_vips(after)
     changed = {
-        *(address for address, _ in before.ping_flags.items() ^ after.ping_flags.items()),
-        *(address for address, _ in before.former_owners.items() ^ after.former_owners.items()),
+        *find_changed_keys(before.ping_flags, after.ping_flags),
+        *find_changed_keys(before.former_owners, after.former_owners),
+        *find_changed_keys(before.announced, after.announced),
         *(before.settled ^ after.settled),
-        *(before.announced ^ after.announced),
+        *(before.routed ^ after.routed),
     }
-    updated = dict(entries)
+    updated = entries.copy()
     for address in changed:
         updated.pop(address_key(address), None)
     still_there = {address: after.ping_flags[address] for address in changed if address in after.ping_flags}
@@ -189,6 +196,7 @@ class WantedContents:
         self._tables = shares.Tables()
         self._settled = SettledVips()
         self._owners = vips.Owners(dataplane.hello.node)
+        self._vip_entries = CopyOnWriteDict[bytes, bytes]()
         # the inputs from which the entries were computed
         self._paths_version: int | None = None
         self._services: object = None
@@ -221,7 +229,10 @@ class WantedContents:
             before = self._service_facts
             self._service_facts = facts = await trio.to_thread.run_sync(self._service_reader.read, plan)
             if facts.ping_ranges is not before.ping_ranges or "ping_ranges" not in self.maps:
-                self.maps["ping_ranges"] = dict(islice(facts.ping_ranges.items(), vips.MAX_PING_RANGES))
+                ranges: Entries = facts.ping_ranges
+                if len(ranges) > vips.MAX_PING_RANGES:
+                    ranges = dict(islice(ranges.items(), vips.MAX_PING_RANGES))
+                self.maps["ping_ranges"] = ranges
 
     async def update_vips(
         self,
@@ -241,7 +252,7 @@ class WantedContents:
         if is_large and peers_that_lost_vips:
             self._paths.search_first(peers_that_lost_vips, now)
         # Only a VIP whose UDP packets all come to this node can become settled (`VipInputs.settled`).
-        if exclusive := owners.own_vips & self._service_facts.udp_vips:
+        if exclusive := {vip for vip in self._service_facts.udp_vips if vip in owners.own_vips}:
             exclusive = exclusive.difference(bgp_vips, multi_node_vips)
         # `away`: the node works, but its speaker is down.  After a node has joined, no VIP is settled for a
         # while: that node may have had the VIPs during a partition.
@@ -250,12 +261,13 @@ class WantedContents:
             ping_flags=self._service_facts.vips,
             former_owners=owners.former_owner_ids if is_large else {},
             settled=self._settled.update(exclusive, working, now),
-            announced=owners.own_vips | bgp_vips if bgp_vips else owners.own_vips,
+            announced=owners.own_vips,
             scope=scope,
+            routed=bgp_vips,
         )
         if inputs != self._vip_inputs:
-            update = partial(_update_vips, self.maps.get("vips", {}), self._vip_inputs, inputs)
-            self.maps["vips"] = await trio.to_thread.run_sync(update)
+            update = partial(_update_vips, self._vip_entries, self._vip_inputs, inputs)
+            self.maps["vips"] = self._vip_entries = await trio.to_thread.run_sync(update)
         self._vip_inputs = inputs
 
     async def update_ports(self, wanted: shares.Shares, now: float, steering: Steering | None = None) -> None:

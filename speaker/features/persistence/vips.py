@@ -19,6 +19,7 @@ from msgspec import Struct, field
 
 from crier.election.candidates import L2Objection
 from crier.inspect.port_clients import Port
+from crier.ops.dicts import CopyOnWriteDict
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.keys import PROTOCOLS, address_key, to_16_bytes
 from speaker.features.persistence.kernel.layout import PingRange, PortFlag, VipFlag
@@ -41,14 +42,14 @@ Value = TypeVar("Value")
 class ServiceFacts(Struct):
     """The facts about the Services that the program needs."""
 
-    vips: dict[str, VipFlag] = field(default_factory=dict)
+    vips: CopyOnWriteDict[str, VipFlag] = field(default_factory=CopyOnWriteDict)
     """Each VIP, and whether it replies to pings."""
-    ports: dict[Port, PortFlag] = field(default_factory=dict)
+    ports: CopyOnWriteDict[Port, PortFlag] = field(default_factory=CopyOnWriteDict)
     """The UDP ports, because the program searches for UDP flows only on listed ports.  Also the ports with
     the flag GONE: their externalTrafficPolicy is Local, and this node has no pod for them.
     """
     udp_vips: set[str] = field(default_factory=set)
-    ping_ranges: dict[bytes, bytes] = field(default_factory=dict)
+    ping_ranges: CopyOnWriteDict[bytes, bytes] = field(default_factory=CopyOnWriteDict)
     """The map with the ranges from which each VIP may be pinged."""
 
     def replace(self, outdated: ServiceFacts, current: ServiceFacts) -> ServiceFacts:
@@ -62,11 +63,12 @@ class ServiceFacts(Struct):
 
 
 def _replace_items(
-    items: dict[Key, Value], outdated: Mapping[Key, Value], current: dict[Key, Value]
-) -> dict[Key, Value]:
+    items: CopyOnWriteDict[Key, Value], outdated: Mapping[Key, Value], current: Mapping[Key, Value]
+) -> CopyOnWriteDict[Key, Value]:
     if outdated == current:
         return items
-    replaced = items | current
+    replaced = items.copy()
+    replaced.update(current)
     for key in outdated.keys() - current.keys():
         del replaced[key]
     return replaced
@@ -111,7 +113,7 @@ class ServiceReader:
         clients = self._find_ping_clients(address, planned)
         pings = VipFlag.PINGS if clients is None else VipFlag.PINGS_OF_SOME if clients else _NO_PINGS
         facts.vips[address] = facts.vips[address] | pings if address in facts.vips else pings
-        facts.ping_ranges |= {_make_range_key(address, each): b"" for each in clients or ()}
+        facts.ping_ranges.update((_make_range_key(address, each), b"") for each in clients or ())
         gone = _find_gone_protocols(planned, self._me)
         for each in planned.service.ports:
             if each.protocol == "UDP":
@@ -186,8 +188,8 @@ class Owners:
     def __init__(self, me: str) -> None:
         self._me = me
         self._statuses: tuple[VipStatus, ...] = ()
-        self.own_vips: frozenset[str] = frozenset()
-        self.former_owner_ids: dict[str, bytes] = {}
+        self.own_vips = CopyOnWriteDict[str, None]()
+        self.former_owner_ids = CopyOnWriteDict[str, bytes]()
         """For each VIP, the ID of the last other node that has owned it, which may still own it.  If this
         node takes the VIP over, the open connections are there, so a search begins there."""
 
@@ -198,9 +200,9 @@ class Owners:
         changed = find_changed_addresses(self._statuses, statuses)
         self._statuses = statuses
         owners = {each.address: each.owner for address in changed for each in find_entries(statuses, address)}
-        owned = {address for address, owner in owners.items() if owner == self._me}
-        if owned != self.own_vips & changed:
-            self.own_vips = (self.own_vips - changed) | owned
+        owned_before = {address: None for address in changed if address in self.own_vips}
+        owned = {address: None for address, owner in owners.items() if owner == self._me}
+        self.own_vips = _replace_items(self.own_vips, owned_before, owned)
         return self._update_former_owners(changed, owners)
 
     def _update_former_owners(self, changed: Iterable[str], owners: Mapping[str, str | None]) -> set[bytes]:

@@ -13,10 +13,12 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
 from crier.net.conntrack import FlowTuple
 from crier.net.ebpf.calls import Map, Program
+from crier.ops.dicts import find_changed_keys
 from speaker.features.persistence.kernel import hints, layout
 from speaker.features.persistence.kernel.keys import Entries, flow_key, index_key
 from speaker.features.persistence.kernel.layout import (
@@ -133,21 +135,23 @@ class PersistenceProgram:
         names = [
             name for name in WRITE_ORDER if name in contents and contents[name] is not self._written.get(name)
         ]
-        has_new_hints = any(self._changes_hints(name, contents[name]) for name in names)
+        are_all_known = all(name in self._written for name in _WITH_HINTS.intersection(names))
         before = {name: self._take_written(name) for name in names}
+        changed = {name: find_changed_keys(before[name], contents[name]) for name in names}
         for name in names:
-            self._add(self.maps[name], before[name], contents[name])
-        if has_new_hints:
+            self._add(self.maps[name], before[name], contents[name], changed[name])
+        # `hints` depends on the keys, and for `ports` on the values.
+        if not are_all_known or any(
+            name == "ports" or key not in before[name] or key not in contents[name]
+            for name in _WITH_HINTS.intersection(names)
+            for key in changed[name]
+        ):
             self._write_hints(contents)
         for name in reversed(names):
-            for key in before[name].keys() - contents[name].keys():
-                self.maps[name].delete(key)
+            for key in changed[name]:
+                if key not in contents[name]:
+                    self.maps[name].delete(key)
             self._written[name] = contents[name]
-
-    def _changes_hints(self, name: str, wanted: Entries) -> bool:
-        """Return whether `hints` must be rebuilt.  It depends on the keys, and for `ports` on the values."""
-        written = self._written.get(name)
-        return name in _WITH_HINTS and (written is None or name == "ports" or written.keys() != wanted.keys())
 
     def _write_hints(self, contents: Mapping[str, Entries]) -> None:
         entries = {
@@ -161,12 +165,12 @@ class PersistenceProgram:
         return self.maps[name].read() if written is None else written
 
     @staticmethod
-    def _add(target: Map, before: Entries, wanted: Entries) -> None:
+    def _add(target: Map, before: Entries, wanted: Entries, changed: AbstractSet[bytes]) -> None:
         if len(before) + len(wanted) > target.max_entries:  # there may be no room for both
             for key in before.keys() - wanted.keys():
                 target.delete(key)
-        for key, value in wanted.items():
-            if before.get(key) != value:
+        for key in changed:
+            if (value := wanted.get(key)) is not None and before.get(key) != value:
                 target.put(key, value.ljust(target.value_size, b"\0"))
 
     # ------------------------------------------------------------------------------------------------- tests

@@ -15,7 +15,7 @@ import pytest
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.policy.node_addresses import NodeAddress
-from speaker.controlplane.l2.plan import HISTORY_LENGTH, L2Planner, plan
+from speaker.controlplane.l2.plan import L2Planner, plan
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -83,9 +83,8 @@ def test_equal_objects_and_services_of_another_class_leave_the_plan_as_it_is():
     assert planner.plan(build_view(web=service("web", MAIL, lb_class="other"))) is first
 
 
-@pytest.mark.parametrize("plans_between", [1, HISTORY_LENGTH + 1])
+@pytest.mark.parametrize("plans_between", [1, 17])
 def test_the_changes_since_any_earlier_plan_are_known(plans_between):
-    """A plan records only the last `HISTORY_LENGTH` steps.  Beyond these, all Services are compared."""
     planner = L2Planner("a", ServiceOptions())
     first = planner.plan(build_view())
     for number in range(plans_between + 1):

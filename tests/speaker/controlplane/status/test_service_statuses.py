@@ -179,15 +179,23 @@ def test_a_vip_that_returns_often_gets_its_object_as_soon_as_the_first_time() ->
     for now in range(0, 100, 10):
         pauses.record_created(WEB, now)
         assert pauses.ready_at(WEB) == now + FIRST_CREATE_PAUSE
-        pauses.forget_all_except([], now + 5)
+        pauses.forget_withdrawn([WEB], [], now + 5)
 
 
 def test_the_backoff_forgets_services_that_are_no_longer_announced() -> None:
     pauses = CreateBackoff(1.0)
     pauses.record_created(WEB, 0.0)
-    pauses.forget_all_except([], FIRST_CREATE_PAUSE / 2)
+    pauses.forget_withdrawn([WEB], [], FIRST_CREATE_PAUSE / 2)
     assert pauses.ready_at(WEB) == FIRST_CREATE_PAUSE
-    pauses.forget_all_except([WEB], BACKOFF_RESET_AFTER + 1)
+    pauses.forget_withdrawn([WEB], [WEB], BACKOFF_RESET_AFTER + 1)
     assert pauses.ready_at(WEB) == FIRST_CREATE_PAUSE
-    pauses.forget_all_except([], BACKOFF_RESET_AFTER + 1)
+    pauses.forget_withdrawn([WEB], [], BACKOFF_RESET_AFTER + 1)
+    assert pauses.ready_at(WEB) < 0
+
+
+def test_a_service_withdrawn_in_its_first_pause_is_forgotten_with_the_next_change() -> None:
+    pauses = CreateBackoff(1.0)
+    pauses.record_created(WEB, 0.0)
+    pauses.forget_withdrawn([WEB], [], FIRST_CREATE_PAUSE / 2)
+    pauses.forget_withdrawn(["default/other"], [], FIRST_CREATE_PAUSE)
     assert pauses.ready_at(WEB) < 0

@@ -110,7 +110,7 @@ async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_
     ours, lans = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)  # eth0's ARP socket
     async with trio.open_nursery() as plane.l2._nursery:
         plane.l2._apply(plane.l2.layer2.set_links([ETH0], 0.0))
-        plane.l2.set_vips([ip_to_bytes(VIP)])
+        plane.l2.set_vips({ip_to_bytes(VIP): VIP})
         # Speaker a is the first of the VIP's two equally good candidates, so it responds once it has joined.
         apply_state(plane.ownership, desired_state("a", "b", tiers=(2,)), 0.0)
         plane._perform(plane.core.handle_joined(0.0))
@@ -156,7 +156,7 @@ async def test_a_lost_subnet_is_forgotten_with_its_last_vip(fake_sockets):
             driver._on_links_changed = lambda: reported.append(set(driver.subnets.lost))
             driver.subnets = Subnets(lost=dict.fromkeys((with_vip, on_its_lan, unused), ("eth0",)))
             for driver.vip_subnets, vips in (({on_its_lan}, [V4]), (set(), [V4]), (set(), [V4]), (set(), [])):
-                driver.set_vips(vips)
+                driver.set_vips(dict.fromkeys(vips))
     assert reported == [{with_vip, on_its_lan}, {with_vip}, set()]
 
 

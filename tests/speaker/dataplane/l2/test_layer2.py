@@ -191,13 +191,13 @@ def test_no_arp_without_broadcast_and_no_ndp_without_a_link_local_address() -> N
 
 def test_counters_are_kept_as_long_as_the_vip_exists() -> None:
     core = Layer2(FrameBudget())
-    core.set_vips([V4, V6])  # all VIPs of the cluster, whichever node responds
+    core.set_vips({V4: "", V6: ""})  # all VIPs of the cluster, whichever node responds
     take_over(core, V4, 0.0)
     core.counters[V4].requests_received = 7
     core.stop_responding(V4)
-    core.set_vips([V4])
+    core.set_vips({V4: ""})
     assert core.counters[V4].requests_received == 7
-    core.set_vips([])
+    core.set_vips({})
     assert V4 not in core.counters
 
 

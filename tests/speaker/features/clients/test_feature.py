@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -83,6 +84,36 @@ async def test_it_watches_what_the_node_announces_or_has_announced_and_with_bala
     node.set_services(WEB, FAR)
     await node.run(2)
     assert {each.address for each in node.watched} == {VIPS["web"], VIPS["far"]}
+
+
+async def test_a_change_of_pods_or_of_another_nodes_service_lists_no_ports(autojump_clock, node):
+    node.watched = None
+    node.set_services(DNS, WEB, replace(FAR, ports=()))  # new objects, as after a change of the pods
+    await node.run(2)
+    assert node.watched is None
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_it_watches_the_present_ports_after_any_changes(autojump_clock, node, seed):
+    rng, watched = random.Random(seed), {DNS.key, WEB.key}
+    services = {each.key: each for each in (DNS, WEB, FAR)}
+    for _ in range(30):
+        changed = rng.choice((DNS, WEB, FAR))
+        match rng.choice(("ports", "delete", "announce", "nothing")):
+            case "ports":
+                services[changed.key] = replace(changed, ports=(ServicePort("TCP", rng.randint(1, 3)),))
+            case "delete":
+                services.pop(changed.key, None)
+            case "announce":
+                node.context.announced_in_layer2 ^= {changed.key}
+        node.set_services(*services.values())
+        await node.run(1)
+        watched = (watched | node.context.announced_in_layer2 | {WEB.key}) & services.keys()
+        assert set(node.watched) == {
+            Port(VIPS[services[key].name], each.protocol, each.port)
+            for key in watched
+            for each in services[key].ports
+        }
 
 
 async def test_the_metrics_have_each_port(autojump_clock, node):

@@ -343,7 +343,7 @@ def test_the_owner_of_a_vip_remembers_the_one_before():
     for owner, wanted, losers in (("b", "b", ""), (None, "b", ""), ("a", "b", ""), ("c", "c", "b")):
         assert owners.update((vip_status(IP, owner),)) == set(map(node_id, losers))
         assert owners.former_owner_ids == {IP: node_id(wanted)}
-        assert owners.own_vips == ({IP} if owner == "a" else set())
+        assert set(owners.own_vips) == ({IP} if owner == "a" else set())
     owners.update(())
     assert owners.former_owner_ids == {}
 
