@@ -81,8 +81,8 @@ class Placement:
         self._unplaced: set[str] = set()
         """Services that got an address from this controller, but no node, because no L2Advertisement selected
         them or no node existed."""
-        self._should_place_unplaced = False
-        """True if nodes or L2Advertisements have changed since the `_unplaced` Services were last tried."""
+        self._to_place: set[str] = set()
+        """The `_unplaced` Services that have not been tried since nodes or L2Advertisements have changed."""
 
     @property
     def next_at(self) -> float:
@@ -115,7 +115,7 @@ class Placement:
             self._handle_new_candidates()
 
     def _handle_new_candidates(self) -> None:
-        self._should_place_unplaced = True
+        self._to_place = set(self._unplaced)
         self._to_review.update(self._refused_moves, self._due_moves)
 
     def read_statuses(self, changed: Iterable[str], statuses: Mapping[str, ServiceL2Status]) -> set[str]:
@@ -272,12 +272,12 @@ class Placement:
         ServiceL2Statuses have been read.  Before that, a VIP in use could look unused.
         """
         yield from self._follow_displaced(now)
-        if self._should_place_unplaced:
-            self._should_place_unplaced = not self._unplaced.isdisjoint(blocked)
-            for key in sorted(self._unplaced - blocked):
-                with self.boundary.contain(key):
-                    self._place_late(services[key], now)
-                yield
+        due = self._to_place - blocked
+        self._to_place -= due
+        for key in sorted(due & self._unplaced):
+            with self.boundary.contain(key):
+                self._place_late(services[key], now)
+            yield
         if knows_pods:
             keys, self._to_review = self._to_review.union(self._timing.take_expired(now)), set()
             for group in self.vips.groups(keys):
@@ -376,10 +376,11 @@ class Placement:
 
         `paused`: the Services that get only urgent writes.  Call `observe` at the end of a pause.
         """
-        limit = max(0, limit)
         for key in self._due_annotations.keys() & paused:
             if key in services and not self._is_urgent(services[key], self._due_annotations[key]):
                 del self._due_annotations[key]
+        if limit <= 0:  # the backlog of writes in `blocked` may be long
+            return []
         writes = self._take_due_annotations(services, blocked, limit)
         blocked = blocked | {write.service for write in writes} if writes else blocked
         writable = (group_key for group_key in self._due_moves if group_key not in blocked)

@@ -87,13 +87,16 @@ class WriteQueue:
 
     @property
     def busy(self) -> AbstractSet[str]:
-        """The Services about which the controller must not decide now."""
+        """The Services about which the controller must not decide now.
+
+        Only `put` and `take_finished` change this set, so a pass needs no copy of a long backlog.
+        """
         return self._busy
 
     @property
     def in_flight(self) -> int:
         """Number of writes that the API will probably accept soon."""
-        return len(self._busy) - min(len(self._refused), MAX_REFUSED)
+        return len(self._busy) - len(self._finished) - min(len(self._refused), MAX_REFUSED)
 
     def put(self, write: StatusWrite, received_at: float) -> None:
         """Add a write.  `received_at`: `monotonic()` of the change that led to it."""
@@ -114,6 +117,7 @@ class WriteQueue:
         for service in filter(self._has_awaited_version, self._awaited_versions.keys() & changed):
             self._release(service)
         finished, self._finished = self._finished, set()
+        self._busy -= finished
         return finished
 
     async def run(self) -> None:
@@ -192,7 +196,6 @@ class WriteQueue:
 
     def _release(self, key: str) -> None:
         del self._awaited_versions[key]
-        self._busy.discard(key)
         self._finished.add(key)
 
 
