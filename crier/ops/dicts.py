@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterator, Mapping, MutableMapping, ValuesView
 from itertools import chain, compress
 from operator import is_not
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -100,6 +100,21 @@ def find_changed_keys(before: Mapping[K, object], after: Mapping[K, object]) -> 
         return {key for pair in pairs for key in find_changed_keys(*pair)}
     changed = {key for key, value in after.items() if before.get(key, _MISSING) is not value}
     return changed | (before.keys() - after.keys())
+
+
+class CommonKeys(Generic[K]):
+    """Follows the keys that two mappings have in common.  Each change must come as a new mapping."""
+
+    def __init__(self) -> None:
+        self._mappings: tuple[Mapping[K, object], Mapping[K, object]] = {}, {}
+        self._keys: frozenset[K] = frozenset()
+
+    def update(self, first: Mapping[K, object], second: Mapping[K, object]) -> frozenset[K]:
+        changed = find_changed_keys(self._mappings[0], first) | find_changed_keys(self._mappings[1], second)
+        self._mappings = first, second
+        if (common := {key for key in changed if key in first and key in second}) != changed & self._keys:
+            self._keys = (self._keys - changed) | common
+        return self._keys
 
 
 def set_or_remove(values: MutableMapping[K, V], key: K, value: V | None) -> None:

@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 import trio
 
 from crier.inspect.port_clients import Port
-from crier.ops.dicts import CopyOnWriteDict, find_changed_keys
+from crier.ops.dicts import CommonKeys, CopyOnWriteDict, find_changed_keys
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.persistence import probes, vips
 from speaker.features.persistence.kernel import layout, shares
@@ -194,6 +194,7 @@ class WantedContents:
         self._service_reader = self._make_reader()
         self._service_facts = ServiceFacts()
         self._tables = shares.Tables()
+        self._own_udp_vips = CommonKeys[str]()
         self._settled = SettledVips()
         self._owners = vips.Owners(dataplane.hello.node)
         self._vip_entries = CopyOnWriteDict[bytes, bytes]()
@@ -252,7 +253,7 @@ class WantedContents:
         if is_large and peers_that_lost_vips:
             self._paths.search_first(peers_that_lost_vips, now)
         # Only a VIP whose UDP packets all come to this node can become settled (`VipInputs.settled`).
-        if exclusive := {vip for vip in self._service_facts.udp_vips if vip in owners.own_vips}:
+        if exclusive := self._own_udp_vips.update(owners.own_vips, self._service_facts.udp_vips):
             exclusive = exclusive.difference(bgp_vips, multi_node_vips)
         # `away`: the node works, but its speaker is down.  After a node has joined, no VIP is settled for a
         # while: that node may have had the VIPs during a partition.

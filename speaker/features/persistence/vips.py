@@ -48,7 +48,7 @@ class ServiceFacts(Struct):
     """The UDP ports, because the program searches for UDP flows only on listed ports.  Also the ports with
     the flag GONE: their externalTrafficPolicy is Local, and this node has no pod for them.
     """
-    udp_vips: set[str] = field(default_factory=set)
+    udp_vips: CopyOnWriteDict[str, None] = field(default_factory=CopyOnWriteDict)
     ping_ranges: CopyOnWriteDict[bytes, bytes] = field(default_factory=CopyOnWriteDict)
     """The map with the ranges from which each VIP may be pinged."""
 
@@ -57,7 +57,7 @@ class ServiceFacts(Struct):
         return ServiceFacts(
             _replace_items(self.vips, outdated.vips, current.vips),
             _replace_items(self.ports, outdated.ports, current.ports),
-            (self.udp_vips - outdated.udp_vips) | current.udp_vips,
+            _replace_items(self.udp_vips, outdated.udp_vips, current.udp_vips),
             _replace_items(self.ping_ranges, outdated.ping_ranges, current.ping_ranges),
         )
 
@@ -117,7 +117,7 @@ class ServiceReader:
         gone = _find_gone_protocols(planned, self._me)
         for each in planned.service.ports:
             if each.protocol == "UDP":
-                facts.udp_vips.add(address)
+                facts.udp_vips[address] = None
             if each.protocol == "UDP" or each.protocol in gone:
                 port = Port(address, each.protocol, each.port)
                 flags = PortFlag.GONE if each.protocol in gone else PortFlag(0)

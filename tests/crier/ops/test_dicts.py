@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from crier.ops.dicts import CopyOnWriteDict, find_changed_keys, set_or_remove
+from crier.ops.dicts import CommonKeys, CopyOnWriteDict, find_changed_keys, set_or_remove
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -26,6 +26,16 @@ def test_copies_behave_like_those_of_a_dict(seed):
         assert (ours == other) == (plain == other_plain)
         changed = {key for key, _ in plain.items() ^ other_plain.items()}
         assert find_changed_keys(ours, other) == find_changed_keys(plain, other) == changed
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_common_keys_follow_both_mappings(seed):
+    rng, common, mappings = random.Random(seed), CommonKeys(), [CopyOnWriteDict(), CopyOnWriteDict()]
+    for _ in range(200):
+        at = rng.randrange(2)
+        mappings[at] = mappings[at].copy()
+        set_or_remove(mappings[at], rng.randrange(8), rng.choice((None, 1, 2)))
+        assert common.update(*mappings) == set(mappings[0]) & set(mappings[1])
 
 
 def test_one_change_visits_few_of_the_keys():
