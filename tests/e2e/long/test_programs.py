@@ -35,7 +35,6 @@ SMALLEST = {
     "scaling": "--only libraries",
     "speaker_cost": "--services 2 --seconds 1",
     "dead_node": "--services 2 --runs 1 --seconds 1",
-    "endpoint_change": "--services 10 --changes 2",
     "pod_memory": "--services 2 --seconds 10",
 }
 """The programs of `make bench`, each with the arguments for a short run."""
