@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
-from typing import Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from msgspec import Struct, field
 
@@ -35,8 +35,7 @@ MAX_PING_RANGES: Final = 65536
 _NO_PINGS: Final = VipFlag(0)
 
 Network: TypeAlias = IPv4Network | IPv6Network
-Key = TypeVar("Key")
-Value = TypeVar("Value")
+Items = TypeVar("Items", dict[Any, Any], CopyOnWriteDict[Any, Any])
 
 
 class ServiceFacts(Struct):
@@ -44,9 +43,10 @@ class ServiceFacts(Struct):
 
     vips: CopyOnWriteDict[str, VipFlag] = field(default_factory=CopyOnWriteDict)
     """Each VIP, and whether it replies to pings."""
-    ports: CopyOnWriteDict[Port, PortFlag] = field(default_factory=CopyOnWriteDict)
+    ports: dict[Port, PortFlag] = field(default_factory=dict)
     """The UDP ports, because the program searches for UDP flows only on listed ports.  Also the ports with
-    the flag GONE: their externalTrafficPolicy is Local, and this node has no pod for them.
+    the flag GONE: their externalTrafficPolicy is Local, and this node has no pod for them.  The oldest come
+    first, so that a new Service cannot push others out of a full map.
     """
     udp_vips: CopyOnWriteDict[str, None] = field(default_factory=CopyOnWriteDict)
     ping_ranges: CopyOnWriteDict[bytes, bytes] = field(default_factory=CopyOnWriteDict)
@@ -62,9 +62,7 @@ class ServiceFacts(Struct):
         )
 
 
-def _replace_items(
-    items: CopyOnWriteDict[Key, Value], outdated: Mapping[Key, Value], current: Mapping[Key, Value]
-) -> CopyOnWriteDict[Key, Value]:
+def _replace_items(items: Items, outdated: Mapping[Any, Any], current: Mapping[Any, Any]) -> Items:
     if outdated == current:
         return items
     replaced = items.copy()

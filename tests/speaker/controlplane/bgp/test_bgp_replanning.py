@@ -15,10 +15,12 @@ from ipaddress import ip_address
 from unittest.mock import Mock
 
 from crier.election.candidates import ServiceOptions
+from crier.ops.dicts import CopyOnWriteDict
 from crier.policy.node_addresses import NodeAddress
 from speaker.controlplane.bgp.alternatives import Alternatives
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
 from speaker.controlplane.bgp.config import BgpObjects
+from speaker.controlplane.bgp.controller import BgpController, _find_conflict_faults
 from speaker.controlplane.bgp.new_pods import NewPods
 from speaker.controlplane.bgp.route_table import diff_route_tables
 from speaker.controlplane.bgp.routes import RoutePlanner, Routes
@@ -119,6 +121,19 @@ def test_each_plan_of_a_history_equals_a_plan_from_scratch():
             key: snapshot.services[key].ingress_ips for key, each in routes.decisions.items() if each.peers
         }
         last = routes
+
+
+def test_the_statuses_and_conflicts_of_a_history_equal_those_of_each_plan():
+    planner, snapshot = RoutePlanner("a", ServiceOptions()), None
+    controller = BgpController.__new__(BgpController)  # only with what `_store_routes` uses
+    controller.routes, controller._announced_to = Routes(), CopyOnWriteDict()
+    controller._conflicting, controller._conflict_faults = {}, ()
+    for _, inputs in make_history(400):
+        snapshot = with_changes(make_view(inputs), snapshot)
+        controller._store_routes(routes := plan(planner, snapshot, inputs))
+        peers = {key: each.peers for key, each in routes.decisions.items() if each.peers}
+        assert controller._announced_to == peers
+        assert controller._conflict_faults == _find_conflict_faults(routes.decisions)
 
 
 def test_a_local_service_loses_its_host_route_when_its_endpoints_name_no_node():
