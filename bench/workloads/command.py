@@ -9,7 +9,7 @@ from __future__ import annotations
 import http.client
 import sys
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -18,15 +18,19 @@ from typing import Final
 import yaml
 
 from bench.large import objects
-from bench.large.objects import Stage, name_node
+from bench.large.objects import SYSTEM, Stage, name_node
 from bench.workloads import captures, mixed_cluster
 from bench.workloads.mixed_cluster import SERVICES_PER_NODE, Stored
 from bench.workloads.programs import measure_command, read_memory
 from bench.workloads.workload import Cost, Group, WrongResult, python_in, require
+from crier.kube import resources
 from lab.host.process import read_cpu_seconds
+from lab.node.kubelet import pod_manifest
 
 PAGE_PORT: Final = 17472
 PAGE: Final = "the status page"
+PREFLIGHT_NODES: Final = 20
+PREFLIGHT: Final = f"crier check --cluster before a migration, {PREFLIGHT_NODES} nodes"
 NODE: Final = name_node(7)
 WITH_CLUSTER: Final = {
     "crier status": ("status", "matches no running pod"),
@@ -57,14 +61,18 @@ def _look_at_cluster(nodes: int, source: Path, stage: Stage) -> dict[str, Cost]:
     _write_manifests(
         stage.directory / "pools.yaml", mixed_cluster.list_configuration(SERVICES_PER_NODE * nodes)
     )
-    costs = {}
+    rows: dict[str, Callable[[], Cost]] = {}
     for name, (arguments, expected) in WITH_CLUSTER.items():
         words = ("crier", *arguments.format(directory=stage.directory).split(), "--via=node", "--timeout=60")
+        rows[name] = partial(measure_command, source, words, expected, stage.start_command)
+    rows[PAGE] = partial(_measure_page, controller, nodes)
+    costs = {}
+    for name, measure in rows.items():
         try:
-            costs[name] = measure_command(source, words, expected, stage.start_command)
+            costs[name] = measure()
         except WrongResult as problem:
             print(f"{source}, {nodes} nodes: {problem}", file=sys.stderr)
-    return costs | {PAGE: _measure_page(controller, nodes)}
+    return costs
 
 
 def _measure_page(controller: int, nodes: int) -> Cost:
@@ -85,6 +93,27 @@ def _write_manifests(path: Path, contents: Iterable[Stored]) -> None:
     path.write_text(yaml.dump_all(documents, Dumper=yaml.CSafeDumper), "utf-8")
 
 
+def measure_preflight(services: int, source: Path) -> dict[str, Cost]:
+    """Measure the check before a migration.  It lists all nodes for each Service, so the nodes are few."""
+
+    def check(stage: Stage) -> dict[str, Cost]:
+        _create_workload(stage, resources.DEPLOYMENTS, "controller")
+        _create_workload(stage, resources.DAEMON_SETS, "speaker")
+        words, expected = ("crier", "check", "--cluster"), f"the other {services - 10} Services"
+        return {PREFLIGHT: measure_command(source, words, expected, stage.start_command)}
+
+    return objects.play(PREFLIGHT_NODES, services, check, server=mixed_cluster.__name__)
+
+
+def _create_workload(stage: Stage, kind: resources.Resource, component: str) -> None:
+    """Let the cluster look as if it ran MetalLB."""
+    meta = pod_manifest(SYSTEM, component, component, "")["metadata"]
+    pod = {"containers": [{"name": component, "image": f"metallb/{component}:v0.16.1"}]}
+    spec = {"selector": {"matchLabels": meta["labels"]}, "template": {"metadata": meta, "spec": pod}}
+    body = {"apiVersion": kind.api_version, "kind": kind.kind, "metadata": meta, "spec": spec}
+    stage.api.create(kind.path(SYSTEM), body)
+
+
 def measure_check(services: int, source: Path) -> dict[str, Cost]:
     contents = *mixed_cluster.list_configuration(services), *map(mixed_cluster.make_service, range(services))
     with tempfile.TemporaryDirectory() as directory:
@@ -101,6 +130,7 @@ def measure_decode(frames: int, source: Path) -> dict[str, Cost]:
 
 GROUPS: Final = (
     Group((*WITH_CLUSTER, PAGE), f"nodes, {SERVICES_PER_NODE} Services each", 100, measure_with_cluster),
+    Group((PREFLIGHT,), "Services", 300, measure_preflight),
     Group(("crier check FILE",), "Services", 500, measure_check),
     Group(("crier decode",), "frames", 10_000, measure_decode),
 )

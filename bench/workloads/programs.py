@@ -16,7 +16,7 @@ from bench.workloads.workload import Cost, python_in, require
 
 Starter: TypeAlias = Callable[..., subprocess.Popen[bytes]]
 
-MOST_CPU_SECONDS: Final = 45
+MOST_CPU_SECONDS: Final = 30
 """A command that needs more is killed, and its row gets a dash."""
 
 
