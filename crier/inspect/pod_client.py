@@ -11,6 +11,8 @@ does not forward the `Authorization` header, so the token has a header of its ow
 from __future__ import annotations
 
 import math
+import re
+import ssl
 from collections.abc import Callable
 from enum import Enum
 from typing import Final, TypeVar
@@ -18,9 +20,9 @@ from urllib.parse import urlencode
 
 import msgspec
 import trio
+import urllib3
 
 from crier.inspect import speaker_documents
-from crier.inspect.direct_client import DirectClient, RequestFailed, format_address
 from crier.inspect.objects import ProgramPod
 from crier.inspect.speaker_documents import MAX_DOCUMENT, BadResponse
 from crier.kube.access import is_header_value
@@ -78,6 +80,8 @@ class PodClient:
     def __init__(
         self, api: Api, namespace: str, via: Via = Via.PROXY, timeout: float = REQUEST_TIMEOUT
     ) -> None:
+        # the certificates are self-signed, and urllib3 would log a warning for each request
+        urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
         self._api = api
         self._namespace = namespace
         self.via = via
@@ -92,10 +96,15 @@ class PodClient:
         self._limiter = trio.CapacityLimiter(MAX_AT_ONCE)
         self._pending: dict[trio.CancelScope, tuple[ProgramPod, float]] = {}
         """The pod and the start time of each request in flight."""
-        self._direct = DirectClient(MAX_DOCUMENT)
+        self._pool = urllib3.PoolManager(
+            num_pools=4 * MAX_AT_ONCE,
+            cert_reqs="CERT_NONE",
+            assert_hostname=False,
+            ssl_context=_make_unverified_context(),
+        )
 
     def close(self) -> None:
-        self._direct.close()
+        self._pool.clear()
 
     def pending_for(self, seconds: float) -> set[str]:
         """Return the pods that have not responded to a request for at least so long."""
@@ -121,15 +130,12 @@ class PodClient:
         timeout = min(timeout, self.timeout)
         token_header = PROXIED_TOKEN if self.via is Via.PROXY else "Authorization"
         headers = {token_header: f"Bearer {await self._get_token()}"}
+        get = self._through_proxy if self.via is Via.PROXY else self._directly
         sent_at, scope = trio.current_time(), trio.move_on_after(timeout)
         self._pending[scope] = pod, sent_at
         try:
             with scope:
-                if self.via is Via.PROXY:
-                    data = await self._through_proxy(pod, path, headers, timeout)
-                else:
-                    data = await self._directly(pod, path, headers)
-                return speaker_documents.decode(data, document_type)
+                return speaker_documents.decode(await get(pod, path, headers, timeout), document_type)
             raise Unreachable(f"no answer within {round(scope.deadline - sent_at, 1):g} s")
         except ApiError as problem:
             reason = f"through the API server's proxy: {problem.message}"
@@ -149,17 +155,33 @@ class PodClient:
         proxied = PODS.path(self._namespace, f"https:{pod.name}:{pod.metrics_port}", f"proxy{path}")
         return await self._api.fetch(proxied, headers=headers, timeout=timeout)
 
-    async def _directly(self, pod: ProgramPod, path: str, headers: dict[str, str]) -> bytes:
+    async def _directly(self, pod: ProgramPod, path: str, headers: dict[str, str], timeout: float) -> bytes:
         if not pod.ip:
             raise Unreachable(f"pod {pod.name} has no IP address")
-        address = pod.ip, pod.metrics_port
+        host, port = f"[{pod.ip}]" if ":" in pod.ip else pod.ip, pod.metrics_port
+
+        def get() -> tuple[int, bytes]:
+            response = self._pool.request(
+                "GET",
+                f"https://{host}:{port}{path}",
+                headers=headers,
+                retries=False,
+                redirect=False,
+                timeout=timeout,
+                preload_content=False,
+            )
+            try:
+                return response.status, response.read(MAX_DOCUMENT + 1)
+            finally:
+                response.close()
+
         try:
-            status, data = await self._direct.get(address, path, headers)
-        except RequestFailed as problem:
-            raise Unreachable(f"{format_address(*address)}: {problem}") from None
+            status, data = await trio.to_thread.run_sync(get, abandon_on_cancel=True)
+        except urllib3.exceptions.HTTPError as problem:
+            raise Unreachable(f"{host}:{port}: {_describe_error(problem)}") from None
         if status != 200:
             text = data[:200].decode("utf-8", "replace").strip()
-            raise Unreachable(f"{format_address(*address)} answers {status}{f': {text}' if text else ''}")
+            raise Unreachable(f"{host}:{port} answers {status}{f': {text}' if text else ''}")
         return data
 
     async def _get_token(self) -> str:
@@ -193,6 +215,19 @@ class PodClient:
             text = problem.message if isinstance(problem, Forbidden) else problem
             reason = f"cannot get a token of ServiceAccount {VIEWER}: {text}"
         raise Unreachable(reason)
+
+
+def _make_unverified_context() -> ssl.SSLContext:
+    """Return a TLS context that accepts every certificate, because the pods' certificates are self-signed."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def _describe_error(problem: urllib3.exceptions.HTTPError) -> str:
+    text = str(problem)
+    return re.sub(r"^\[Errno \d+\] ", "", text.rpartition(": ")[2] or text)
 
 
 def add_query(page: str, **parameters: str) -> str:
