@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterator, Mapping, MutableMapping, ValuesView
 from itertools import chain, compress
 from operator import is_not
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, overload
 
 K = TypeVar("K")
 V = TypeVar("V")
+T = TypeVar("T")
 
 _SHARDS: Final = 127
 """About the square root of 10,000 keys.  A prime, so that the hashes in a shard end differently."""
@@ -27,18 +28,19 @@ class CopyOnWriteDict(MutableMapping[K, V]):  # noqa: PLW1641
 
     def __init__(self) -> None:
         self._shards: list[dict[K, V]] = [_EMPTY_SHARD] * _SHARDS
-        self._private: set[int] = set()
-        """The indexes of the shards that no other dictionary has."""
+        self._private = 0
+        """One bit for each shard that no other dictionary has."""
 
     def copy(self) -> CopyOnWriteDict[K, V]:
         other: CopyOnWriteDict[K, V] = CopyOnWriteDict()
-        other._shards, self._private = self._shards.copy(), set()
+        other._shards, self._private = self._shards.copy(), 0
         return other
 
     def _find_writable_shard(self, key: K) -> dict[K, V]:
-        if (index := hash(key) % _SHARDS) not in self._private:
+        index = hash(key) % _SHARDS
+        if not self._private & 1 << index:
             self._shards[index] = self._shards[index].copy()
-            self._private.add(index)
+            self._private |= 1 << index
         return self._shards[index]
 
     def __setitem__(self, key: K, value: V) -> None:
@@ -49,6 +51,13 @@ class CopyOnWriteDict(MutableMapping[K, V]):  # noqa: PLW1641
 
     def __getitem__(self, key: K) -> V:
         return self._shards[hash(key) % _SHARDS][key]
+
+    @overload
+    def get(self, key: K, /) -> V | None: ...
+    @overload
+    def get(self, key: K, default: V | T, /) -> V | T: ...
+    def get(self, key: K, default: object = None, /) -> object:
+        return self._shards[hash(key) % _SHARDS].get(key, default)
 
     def __contains__(self, key: Any) -> bool:
         return key in self._shards[hash(key) % _SHARDS]
