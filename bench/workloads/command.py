@@ -21,7 +21,7 @@ from bench.large import objects
 from bench.large.objects import SYSTEM, Stage, name_node
 from bench.workloads import captures, mixed_cluster
 from bench.workloads.mixed_cluster import SERVICES_PER_NODE, Stored
-from bench.workloads.programs import measure_command, read_memory
+from bench.workloads.programs import measure_command, measure_short_command, read_memory
 from bench.workloads.workload import Cost, Group, WrongResult, python_in, require
 from crier.kube import resources
 from lab.host.process import read_cpu_seconds
@@ -119,13 +119,13 @@ def measure_check(services: int, source: Path) -> dict[str, Cost]:
     with tempfile.TemporaryDirectory() as directory:
         _write_manifests(Path(directory, "all.yaml"), contents)
         expected = f"objects checked: {len(contents)}, errors: 0"
-        return {"crier check FILE": measure_command(source, ("crier", "check", directory), expected)}
+        return {"crier check FILE": measure_short_command(source, ("crier", "check", directory), expected)}
 
 
 def measure_decode(frames: int, source: Path) -> dict[str, Cost]:
     with tempfile.NamedTemporaryFile() as file:
         captures.write_capture(Path(file.name), captures.list_lan_frames(frames))
-        return {"crier decode": measure_command(source, ("crier", "decode", file.name), "Moved: ")}
+        return {"crier decode": measure_short_command(source, ("crier", "decode", file.name), "Moved: ")}
 
 
 GROUPS: Final = (

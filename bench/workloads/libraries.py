@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.workloads.captures import Host, make_ipv4, write_capture
-from bench.workloads.programs import measure_command
+from bench.workloads.programs import REPEATS, measure_short_command
 from bench.workloads.workload import Cost, Group, in_own_process, measure_call, require
 from bgp_lite.adj_rib_out import AdjRibOut, SessionEncoding
 from bgp_lite.prefix import Family, Prefix, parse_prefix
@@ -26,7 +26,6 @@ from memberlist.wire.messages import Alive, Dead, PushNodeState, PushPull
 from memberlist.wire.packet import Wire
 
 ROUTES_PER_PATH: Final = 20
-REPEATS: Final = 3
 BGP_PORT: Final = 179
 AS_NUMBERS: Final = attributes.AsNumbers(64512, 64513, four_octet_as=True)
 _NONCE: Final = bytes(12)
@@ -160,7 +159,7 @@ def _list_bgp_frames(count: int) -> Iterator[bytes]:
 def _decode(library: str, source: Path, frames: Iterable[bytes], expected: str) -> Cost:
     with tempfile.NamedTemporaryFile() as file:
         write_capture(Path(file.name), frames)
-        return measure_command(source, (library, "decode", file.name), expected)
+        return measure_short_command(source, (library, "decode", file.name), expected)
 
 
 def measure_decoders(count: int, source: Path) -> dict[str, Cost]:

@@ -16,6 +16,7 @@ from bench.workloads.workload import Cost, python_in, require
 
 Starter: TypeAlias = Callable[..., subprocess.Popen[bytes]]
 
+REPEATS: Final = 3
 MOST_CPU_SECONDS: Final = 30
 """A command that needs more is killed, and its row gets a dash."""
 
@@ -30,6 +31,11 @@ def measure_command(
     problem = f"{' '.join(words)} has ended with status {process.returncode}: {output[-500:]}"
     require(process.returncode == 0 and expected in output, problem)
     return Cost(*map(float, output.split()[-2:]))
+
+
+def measure_short_command(source: Path, words: Sequence[str], expected: str) -> Cost:
+    """Return the lowest cost of some runs, because a short one is noisy."""
+    return min(measure_command(source, words, expected) for _ in range(REPEATS))
 
 
 def run_and_report() -> None:
