@@ -18,7 +18,7 @@ POOL: Final = f"pool-{POOLS}"
 FIRST: Final = IPv4Address("10.250.0.1")
 CREATE: Final = "controller: create all Services"
 SHRINK: Final = "controller: shrink a full pool to half"
-DELETE: Final = "controller: delete all Services"
+DELETE: Final = "controller: delete all Services while half of them wait"
 DECIDE: Final = "allocator alone: shrink a full pool to half"
 
 
@@ -83,6 +83,6 @@ def measure_allocator(count: int) -> dict[str, Cost]:
 
 
 GROUPS: Final = (
-    Group((CREATE, SHRINK, DELETE), "Services", 200, measure),
+    Group((CREATE, SHRINK, DELETE), "Services", 100, measure),
     Group((DECIDE,), "Services", 300, in_own_process(measure_allocator)),
 )
