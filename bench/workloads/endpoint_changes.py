@@ -20,7 +20,9 @@ from bench.workloads.workload import Cost, Group, require
 from crier.kube import resources
 
 OTHER: Final = name_node(1)
-ROUNDS: Final = 2
+ROUNDS: Final = 3
+LEAST_COST: Final = 0.001
+"""Seconds.  A smaller difference to the load at rest is noise."""
 START: Final = "speaker: start"
 
 
@@ -69,7 +71,7 @@ def _measure(source: Path, stage: Stage) -> dict[str, Cost]:
     time.sleep(TICK)
     for case, seconds in zip(CASES, busy, strict=True):
         require(set(daemons.list_candidates(case.service)) == case.candidates, f"{case.name}: candidates")
-        costs[case.name] = Cost(seconds - at_rest, memory)
+        costs[case.name] = Cost(max(seconds - at_rest, LEAST_COST), memory)
     return costs
 
 
