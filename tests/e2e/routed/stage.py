@@ -336,6 +336,8 @@ class Stage:
                 self.rest.delete(f"{path}/{each['metadata']['name']}")
         for router in self.routers:
             router.configure(self.neighbours())
+            # Otherwise the next test could take these routes for its own, and go on too early.
+            wait_until(router.fib, lambda found: not found)
 
     def document(self, node: str, path: str = "/status") -> dict[str, Any]:
         return dict(json.loads(self.fetch(node, path) or "{}"))
