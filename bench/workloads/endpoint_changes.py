@@ -18,9 +18,10 @@ from bench.workloads.daemons import TICK, Program
 from bench.workloads.owned_cluster import OWNER, list_endpoints, name_namespace
 from bench.workloads.workload import Cost, Group, require
 from crier.kube import resources
+from speaker.dataplane.l2.gratuitous import Series
 
 OTHER: Final = name_node(1)
-ROUNDS: Final = 3
+ROUNDS: Final = 4
 LEAST_COST: Final = 0.001
 """Seconds.  A smaller difference to the load at rest is noise."""
 START: Final = "speaker: start"
@@ -61,6 +62,7 @@ def _measure(source: Path, stage: Stage) -> dict[str, Cost]:
     speaker = daemons.start_speaker(stage, source)
     daemons.wait_for_speaker(speaker)
     costs = {START: speaker.read_totals()}
+    time.sleep(max(Series.NEW.value))  # the repeated gratuitous ARP of all VIPs costs more than a change
     before = speaker.reset_peak()
     changes = [partial(set_endpoints, case.service, nodes) for case in CASES for nodes in case.states]
     steps = measure_steps(speaker, [*changes, lambda: None, lambda: None])
