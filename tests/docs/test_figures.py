@@ -1,34 +1,56 @@
-"""Compares the chart and the README's headline with the recorded measurements."""
+"""Compares the charts and the README's table with the recorded measurements."""
 
 import json
 import re
 from statistics import median
 
-from bench import outage_chart
+import pytest
+
+from bench import outage_chart, request_chart
+from lab.application.attempts import Attempt
 from tests.docs.blocks import CHECKOUT
 
 OUTAGES = json.loads(outage_chart.OUTAGES.read_text(encoding="utf-8"))
+README = (CHECKOUT / "README.md").read_text(encoding="utf-8")
+BENCHMARKS = (CHECKOUT / "docs/reference/benchmarks.md").read_text(encoding="utf-8")
 
 
 def test_the_chart_shows_the_recorded_outages():
     assert outage_chart.CHART.read_text(encoding="utf-8") == outage_chart.draw(OUTAGES)
+    assert f"Crier {median(OUTAGES['crier']):.0f} ms" in BENCHMARKS
 
 
-def test_the_readme_has_the_recorded_medians():
-    crier, metallb = (median(OUTAGES[system]) / 1000 for system in ("crier", "metallb"))
-    assert f"| {crier:.2f} s | {metallb:.1f} s |" in (CHECKOUT / "README.md").read_text(encoding="utf-8")
+def test_the_chart_shows_the_recorded_requests():
+    assert request_chart.CHART.read_text(encoding="utf-8") == request_chart.draw(
+        request_chart.read_recorded()
+    )
 
 
-def read_row(words):
-    """Return the first number of each cell in the benchmarks' row with these words."""
-    benchmarks = (CHECKOUT / "docs/reference/benchmarks.md").read_text(encoding="utf-8")
-    (row,) = (line for line in benchmarks.splitlines() if line.startswith("|") and words in line)
-    return [float(number) for number in re.findall(r"\| ([\d.]+)", row)]
+def test_a_request_counts_in_the_second_in_which_it_began_or_the_node_died():
+    times = ((98.5, 98.6, ""), (99.9, 165.0, "TimeoutError"), (100.2, 103.3, ""), (101.0, 101.1, ""))
+    attempts = [Attempt("web", began_at, ended_at, "", error) for began_at, ended_at, error in times]
+    counts = zip(request_chart.SECONDS, request_chart.count_requests(attempts, died_at=100.0), strict=True)
+    assert {second: each for second, each in counts if any(each)} == {
+        -2: [0, 0, 1],
+        0: [1, 1, 0],
+        1: [0, 0, 1],
+    }
 
 
-def test_the_readme_has_the_benchmarks_of_both_routers_and_of_the_default_kube_proxy():
-    readme = (CHECKOUT / "README.md").read_text(encoding="utf-8")
-    frr, bird = read_row("[failover by gossip]")
-    crier = max(read_row("| new TCP connections to a VIP |")[:2])
-    assert f"| {bird / 1000:.2f} s (BIRD) to {frr / 1000:.2f} s (FRR)" in readme
-    assert f"| up to {crier:g} s |" in readme
+def read_shares(page, client, policy):
+    """Return the percentages in each cell of the row of this client and traffic policy."""
+    (row,) = re.findall(rf"^\| {client} \| `{policy}` \|(.*)\|$", page, re.MULTILINE)
+    return [[float(each) for each in re.findall(r"([\d.]+) %", cell)] for cell in row.split("|")]
+
+
+@pytest.mark.parametrize("policy", ["Cluster", "Local"])
+def test_the_readme_has_the_benchmarks_of_the_owners_death(policy):
+    """The benchmarks have two cells for each product, of which the first is the owner's."""
+    connections = read_shares(BENCHMARKS, "new TCP connections", policy)
+    assert read_shares(README, "new TCP connections", policy) == connections[::2]
+
+    failed = read_shares(BENCHMARKS, "HTTP through nginx fails", policy)[::2]
+    harmed = read_shares(BENCHMARKS, "it fails or takes over 1 s", policy)[::2]
+    requests = read_shares(README, "HTTP requests through an ingress", policy)
+    assert [cell[:-1] for cell in requests] == failed
+    assert [[sum(cell)] for cell in requests] == harmed
