@@ -206,7 +206,7 @@ def _pick_files(unpacked: Path, target: Path, groups: Mapping[str, Sequence[str]
         if name.startswith(("vmlinuz", "linux.uml")) and file.suffix != ".gz"
     )
     shutil.copy(kernel, target / "kernel")
-    shutil.copy(files["busybox"], target / "additions")
+    shutil.copy(unpacked / "bin/busybox", target / "additions")
     modules = {
         name.partition(".")[0].replace("-", "_"): file for name, file in files.items() if ".ko" in name
     }

@@ -87,7 +87,8 @@ def _list_modules(tests: Sequence[str]) -> Iterator[Path]:
     done = subprocess.run(command, cwd=CHECKOUT, env=environment, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise LabError(f"the tests fail on this machine's own kernel:\n{done.stdout}{done.stderr}")
-    for file in map(Path, done.stdout.rpartition("modules:\n")[2].splitlines()):
+    for imported in map(Path, done.stdout.rpartition("modules:\n")[2].splitlines()):
+        file = imported.parent.resolve() / imported.name  # pyenv may reach its Python through a link
         yield file
         yield from file.parent.glob(f"__pycache__/{file.stem}.*")
 
