@@ -2,7 +2,7 @@
 """Compiles each `*.bpf.c` into the object file beside it, and translates `shared.h` into `layout.py`.
 
 `hack/bpf.py --check` writes nothing, and fails if a file does not match its source.  Other versions of clang
-give other bytes, so this needs that of Debian 12: `apt-get install clang-14 llvm-14 libbpf-dev`.
+give other bytes, so this needs version 22: `apt-get install clang-22 llvm-22 libbpf-dev`.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ CHECKOUT: Final = Path(__file__).resolve().parents[1]
 SOURCES: Final = ("speaker", "lab")
 SHARED: Final = CHECKOUT / "speaker/features/persistence/kernel/bpf/shared.h"
 LAYOUT: Final = CHECKOUT / "speaker/features/persistence/kernel/layout.py"
-CLANG, STRIP = "clang-14", "llvm-strip-14"
+CLANG, STRIP = "clang-22", "llvm-strip-22"
 FLAGS: Final = (
     *("-target", "bpfel", "-mcpu=v3", "-O2", "-g", "-fdebug-compilation-dir=.", "-fno-strict-aliasing"),
-    *("-Wall", "-Wextra", "-Werror", f"-I/usr/include/{sysconfig.get_config_var('MULTIARCH')}"),
+    *("-std=gnu23", "-Wall", "-Wextra", "-Werror", f"-I/usr/include/{sysconfig.get_config_var('MULTIARCH')}"),
 )
 
 HEAD: Final = '''"""The keys and values of the BPF maps.  `make generate` writes them from `bpf/shared.h`.
@@ -164,7 +164,7 @@ def main() -> int:
     parser.add_argument("--check", action="store_true", help="only compare")
     options = parser.parse_args()
     if not (shutil.which(CLANG) and shutil.which(STRIP)):
-        sys.exit(f"{CLANG} or {STRIP} is missing: apt-get install clang-14 llvm-14 libbpf-dev")
+        sys.exit(f"{CLANG} or {STRIP} is missing: apt-get install clang-22 llvm-22 libbpf-dev")
     status = 0
     for path, contents in build().items():
         if path.exists() and path.read_bytes() == contents:

@@ -5,7 +5,6 @@
  *   backend on another node    ingress   client -> VIP      becomes   node -> backend, and leaves again
  *                              ingress   backend -> node    becomes   VIP -> client, and leaves again
  */
-#include <stdbool.h>
 #include <stddef.h>
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
@@ -201,7 +200,7 @@ static __always_inline int translate(struct __sk_buff *skb, struct packet *packe
     rewrite(skb, packet, &how->tuple);
     if (!how->interface)
         return TC_ACT_OK;
-    return may_forward() ? bpf_redirect_neigh(how->interface, NULL, 0, 0) : TC_ACT_SHOT;
+    return may_forward() ? bpf_redirect_neigh(how->interface, nullptr, 0, 0) : TC_ACT_SHOT;
 }
 
 /* --------------------------------------------------------------------------------------------- flows */
@@ -238,12 +237,12 @@ static __always_inline bool reserve_port(struct flow_key *answer, struct transla
     return false;
 }
 
-/* Gives a flow to a random backend.  Returns its translation, or NULL if it cannot be served. */
+/* Gives a flow to a random backend.  Returns its translation, or nullptr if it cannot be served. */
 static __always_inline struct translation *add_flow(struct __sk_buff *skb, struct packet *packet,
                                                     const struct service *service)
 {
     if (!service->count)
-        return NULL;
+        return nullptr;
     const struct backend *backend = &service->backends[(bpf_get_prandom_u32() % service->count) % MAX_BACKENDS];
     struct translation there = {.tuple = packet->key.tuple};
     struct translation back = {.tuple = reverse(&packet->key.tuple)};
@@ -256,7 +255,7 @@ static __always_inline struct translation *add_flow(struct __sk_buff *skb, struc
         answer.tuple.target = service->node;
         back.interface = skb->ifindex;
         if (!reserve_port(&answer, &back))
-            return NULL;
+            return nullptr;
         there.tuple = reverse(&answer.tuple);
         there.interface = service->interface;
     } else {

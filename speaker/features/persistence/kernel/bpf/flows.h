@@ -28,7 +28,7 @@ static __always_inline __u32 after(const struct frame *frame, enum lifetime seco
 static __always_inline struct flow *find_in(void *map, const struct flow_key *key, const struct frame *frame)
 {
     struct flow *flow = bpf_map_lookup_elem(map, key);
-    return flow && flow->expires >= frame->second ? flow : NULL;
+    return flow && flow->expires >= frame->second ? flow : nullptr;
 }
 
 /* Returns the overflow table of the key's protocol, if the speaker has added it. */
@@ -46,7 +46,7 @@ static __always_inline struct flow *find_flow(const struct frame *frame)
     if (flow)
         return flow;
     void *more = find_more(key);
-    return more ? find_in(more, key, frame) : NULL;
+    return more ? find_in(more, key, frame) : nullptr;
 }
 
 /* Returns 0, or a negative error.  `how`: BPF_ANY replaces an entry, and BPF_NOEXIST leaves it. */
@@ -81,7 +81,7 @@ static __always_inline bool add_flow(struct frame *frame, const struct flow *flo
 /* The client's packets and the server's come on different CPUs, so flags change in one atomic step.  The smallest
  * unit for that has four bytes: `repeats` and `flags`. */
 #define FLAGS_SHIFT 16
-_Static_assert(__builtin_offsetof(struct flow, flags) % 4 == FLAGS_SHIFT / 8, "`flags` is the upper half of a word");
+static_assert(__builtin_offsetof(struct flow, flags) % 4 == FLAGS_SHIFT / 8, "`flags` is the upper half of a word");
 
 static __always_inline void set_flags(struct flow *flow, __u16 flags)
 {

@@ -28,7 +28,7 @@ struct frame {
     __u64 datagram; /* the key of its spare */
     const struct link *link;
     const struct vip *vip;
-    struct port *port; /* NULL if the port has no entry */
+    struct port *port; /* nullptr if the port has no entry */
 };
 
 /* Fills in the packet, the settings and the time.  Returns false if the program must leave the frame alone. */

@@ -24,14 +24,14 @@ struct lead {
     __u8 is_stale;
     __u8 repeats;   /* how often the client has sent that segment again */
 };
-_Static_assert(sizeof(struct lead) == sizeof(struct flow), "both are in the same tables");
+static_assert(sizeof(struct lead) == sizeof(struct flow), "both are in the same tables");
 
 static __always_inline struct lead *as_lead(struct flow *flow)
 {
-    return flow && flow->node ? (struct lead *)flow : NULL;
+    return flow && flow->node ? (struct lead *)flow : nullptr;
 }
 
-/* Adds a lead, unless another CPU has just begun to serve the flow.  Returns NULL if there is no lead afterwards. */
+/* Adds a lead, unless another CPU has just begun to serve the flow.  Returns nullptr if there is no lead afterwards. */
 static __noinline struct lead *add_lead(struct frame *frame, node_t node)
 {
     struct lead lead = {.node = node, .expires = after(frame, MOVED_TIME), .since = frame->second};

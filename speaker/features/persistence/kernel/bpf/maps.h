@@ -2,7 +2,6 @@
  * tables of flows the sizes that the pod's memory allows. */
 #pragma once
 
-#include <stdbool.h>
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 

@@ -290,7 +290,7 @@ static __always_inline bool is_prompt(const struct packet *packet)
  * has been reversed to the client's direction. */
 static __always_inline bool follow_server(struct frame *frame)
 {
-    struct flow *flow = frame->packet.tcp_flags & (RST | SYN) ? NULL : find_flow(frame);
+    struct flow *flow = frame->packet.tcp_flags & (RST | SYN) ? nullptr : find_flow(frame);
     if (!flow || flow->node)
         return false;
     note_answer(frame, flow);

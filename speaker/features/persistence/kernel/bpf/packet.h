@@ -1,7 +1,6 @@
 /* Parses the IP and transport headers of a packet.  Any host can send any bytes, so each read may fail. */
 #pragma once
 
-#include <stdbool.h>
 #include <linux/if_ether.h>
 #include <linux/in.h>
 #include <linux/in6.h>
@@ -106,13 +105,13 @@ struct extension_header {
 
 #define MAX_DIRECT_OFFSET 256
 
-/* Returns the place of some bytes of the frame, or NULL if they are not in the first part of its memory. */
+/* Returns the place of some bytes of the frame, or nullptr if they are not in the first part of its memory. */
 static __always_inline const void *find_bytes(struct __sk_buff *skb, __u64 offset, __u64 length)
 {
     if (offset > MAX_DIRECT_OFFSET)
-        return NULL;
+        return nullptr;
     const void *start = (const void *)(long)skb->data + offset;
-    return start + length <= (const void *)(long)skb->data_end ? start : NULL;
+    return start + length <= (const void *)(long)skb->data_end ? start : nullptr;
 }
 
 /* Copies a header, and is false if the frame is too short.  The helper is slower, but finds the bytes anywhere.

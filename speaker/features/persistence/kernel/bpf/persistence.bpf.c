@@ -116,7 +116,7 @@ static __noinline int handle_packet(struct frame *frame, struct flow *flow, node
     struct step step = decide(frame, flow, sender);
     if (step.signal == DISCARD)
         return DROP;
-    struct peer *peer = step.node ? find_peer(frame->link->interface, step.node) : NULL;
+    struct peer *peer = step.node ? find_peer(frame->link->interface, step.node) : nullptr;
     return peer ? send_to_peer(frame, step.node, peer, step.signal) : serve_as_new(frame, sender);
 }
 
@@ -152,7 +152,7 @@ static __noinline int handle_provisional(struct frame *frame, struct flow *flow,
     if (!is_provisional(flow))
         return UNHANDLED;
     struct step step = search_again(frame, flow, sender);
-    struct peer *peer = step.node ? find_peer(frame->link->interface, step.node) : NULL;
+    struct peer *peer = step.node ? find_peer(frame->link->interface, step.node) : nullptr;
     return peer ? send_to(frame, peer->mac, step.signal) : UNHANDLED;
 }
 
@@ -191,7 +191,7 @@ SEC("tc") int crier_ingress(struct __sk_buff *skb)
     struct frame frame = {};
     if (!open_frame(&frame, skb))
         return GO_ON;
-    struct flow *flow = belongs_to_flow(&frame.packet) ? find_flow(&frame) : NULL;
+    struct flow *flow = belongs_to_flow(&frame.packet) ? find_flow(&frame) : nullptr;
     if (serve_at_once(&frame, flow, hints))
         return GO_ON;
     const struct vip *vip = frame.vip = bpf_map_lookup_elem(&vips, &target);
@@ -259,7 +259,7 @@ SEC("tc") int crier_egress(struct __sk_buff *skb)
         return GO_ON;
     if (of_source & HINT_POD)
         note_untranslated(&frame);
-    frame.vip = may_be_to_vip ? bpf_map_lookup_elem(&vips, &target) : NULL;
+    frame.vip = may_be_to_vip ? bpf_map_lookup_elem(&vips, &target) : nullptr;
     if (frame.vip && is_from_this_node(&frame)) {
         if (is_spare(&frame))
             return bpf_redirect(skb->ifindex, BPF_F_INGRESS);

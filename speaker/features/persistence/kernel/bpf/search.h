@@ -178,7 +178,7 @@ static __always_inline struct step continue_search(struct frame *frame, struct f
     if (uses_spares(frame)) {
         if (lead && lead->node == sender) {
             forget_flow(&frame->packet.key);
-            flow = NULL;
+            flow = nullptr;
         }
         next = find_next_for_datagram(frame, sender);
     } else if (frame->packet.ip.ttl == SIGNAL_NO) {
@@ -224,7 +224,7 @@ static __always_inline struct step pass_on(struct frame *frame, node_t node)
     return make_step(node, SIGNAL_ASK);
 }
 
-/* Places the first packet of a connection.  `flow`: the entry of an earlier one with the same ports, or NULL. */
+/* Places the first packet of a connection.  `flow`: the entry of an earlier one with the same ports, or nullptr. */
 static __always_inline struct step place_connection(struct frame *frame, const struct flow *flow, node_t share)
 {
     /* The SYN may be forged.  Only the kernel that has the open connection can tell. */
@@ -283,7 +283,7 @@ static __noinline struct flow *forget_guess(struct frame *frame, struct flow *fl
     if (!is_worth_a_search(frame))
         return flow;
     forget_flow(&frame->packet.key);
-    return NULL;
+    return nullptr;
 }
 
 /* Returns the first step for a client's packet.  `flow`: the result of `find_flow`. */

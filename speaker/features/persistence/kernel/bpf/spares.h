@@ -53,10 +53,11 @@ static __noinline __u64 hash_datagram(const struct frame *frame)
 static __always_inline struct spare *find_spare(const struct frame *frame)
 {
     struct spare *spare = bpf_map_lookup_elem(&spares, &frame->datagram);
-    return spare && frame->second - spare->second <= SPARE_TIME ? spare : NULL;
+    return spare && frame->second - spare->second <= SPARE_TIME ? spare : nullptr;
 }
 
-/* Notes that no other node has the datagram any more.  Returns false if that was known, so this frame is one too many. */
+/* Notes that no other node has the datagram any more.  Returns false if that was known, so this frame is one
+ * too many. */
 static __always_inline bool stop_waiting(struct spare *spare)
 {
     if ((__s32)spare->waiting <= 0)
@@ -65,7 +66,7 @@ static __always_inline bool stop_waiting(struct spare *spare)
     return true;
 }
 
-/* Notes that the datagram goes to a node.  Returns NULL if there is no room. */
+/* Notes that the datagram goes to a node.  Returns nullptr if there is no room. */
 static __always_inline struct spare *begin_waiting(const struct frame *frame, node_t node)
 {
     struct spare *spare = bpf_map_lookup_elem(&spares, &frame->datagram);
@@ -127,7 +128,7 @@ static __always_inline void note_confirmed(struct frame *frame, struct flow *flo
     struct spare *spare = find_spare(frame);
     /* A slow node confirms only after this node has begun to serve the flow. */
     if (spare && (stop_waiting(spare) || (spare->has_timed_out && is_provisional(flow))))
-        set_lead(frame, as_lead(flow) || is_provisional(flow) ? flow : NULL, sender);
+        set_lead(frame, as_lead(flow) || is_provisional(flow) ? flow : nullptr, sender);
 }
 
 /* Returns true if a node has not replied in the search for this datagram. */
