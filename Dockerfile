@@ -3,7 +3,7 @@
 # The target `demo` is the failover demo (docs/start/demo.md).
 
 # The base image only builds: no file of it gets into the result.  docs/internals/building.md says how to pin its digest.
-ARG BASE=docker.io/library/debian:bookworm-slim
+ARG BASE=docker.io/library/debian:forky-slim
 ARG BUILDPLATFORM
 # This stage runs on the builder's architecture, and only unpacks the packages of the target's. So it needs no QEMU.
 # Docker's legacy builder and buildah 1.28 do not define BUILDPLATFORM and TARGETARCH; the scripts in hack/ pass them.

@@ -38,8 +38,8 @@ test-extended:  ## the further seeds, examples and large sizes of the tests of m
 	@hack/setup.sh test
 	@$(PY) hack/tests.py extended $(ARGS)
 
-test-bare:  ## the README's make demo and make test on a new, minimal Debian; SUITE=bookworm selects Debian 12
-	@hack/bare.sh $(or $(SUITE),trixie) 'make demo && test -s demo-report/failover.pcap && make test ARGS=--no-skips'
+test-bare:  ## the README's make demo and make test on a new, minimal Debian
+	@hack/bare.sh forky 'make demo && test -s demo-report/failover.pcap && make test ARGS=--no-skips'
 
 test-system: setup  ## the tests with real programs: API server, Helm, routers, gossip peers, labs, image, updates, kernels
 	@$(PY) hack/tests.py system $(ARGS)

@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from itertools import chain
-from typing import TypeVar
 
 import trio
 
@@ -32,8 +31,6 @@ from crier.ops.containment import Failures, import_optional
 from crier.ops.feature_runner import FeatureRunner
 from crier.ops.http.server import Handler, Response
 from crier.ops.metrics import Family
-
-T = TypeVar("T")
 
 
 class _PassRunner(FeatureRunner[PassFeature]):
@@ -62,7 +59,7 @@ class _PassRunner(FeatureRunner[PassFeature]):
     async def _fall_back(self) -> None:
         self._context.request_pass()
 
-    def call_or_fall_back(self, hook: Callable[[PassFeature], T]) -> T:
+    def call_or_fall_back[T](self, hook: Callable[[PassFeature], T]) -> T:
         if self.feature is not None and self.feature is self.instance_in_pass:
             with self.contain():
                 return hook(self.feature)
@@ -94,7 +91,7 @@ class PassFeatures:
         for runner in self._runners:
             runner.instance_in_pass = runner.feature
 
-    def _call_all(self, hook: Callable[[PassFeature], T]) -> list[T]:
+    def _call_all[T](self, hook: Callable[[PassFeature], T]) -> list[T]:
         return [runner.call_or_fall_back(hook) for runner in self._runners]
 
     @property

@@ -8,20 +8,18 @@ generator that yields after each *step*, usually one Service, and that does no I
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 import trio
 
-T = TypeVar("T")
-
-Steps: TypeAlias = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """A computation that yields after each step, and returns a T.  Nothing happens until it is run."""
 
 BATCH_SIZE: Final = 100
 """Number of steps after which other tasks run.  A step takes well under a millisecond."""
 
 
-def run_at_once(steps: Steps[T]) -> T:
+def run_at_once[T](steps: Steps[T]) -> T:
     """Run all steps without a pause, and return the result."""
     while True:
         try:
@@ -31,7 +29,7 @@ def run_at_once(steps: Steps[T]) -> T:
             return result
 
 
-async def run_in_batches(steps: Steps[T]) -> T:
+async def run_in_batches[T](steps: Steps[T]) -> T:
     """Run all steps, and return the result.  Other tasks run after every `BATCH_SIZE` steps."""
     while True:
         try:

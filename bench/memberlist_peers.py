@@ -267,7 +267,7 @@ def main() -> None:
 def compiler() -> str:
     try:
         return subprocess.run(["go", "version"], capture_output=True, text=True, check=True).stdout.strip()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return "no Go"
 
 

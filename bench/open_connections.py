@@ -75,7 +75,7 @@ class Client:
             try:
                 async with asyncio.timeout(TIMEOUT):
                     reader, writer = await asyncio.open_connection(*split(address))
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 await asyncio.sleep(INTERVAL)
                 continue
             self.open[address] += 1
@@ -115,7 +115,7 @@ class Client:
             async with asyncio.timeout(NEW_TIMEOUT):
                 reader, writer = await asyncio.open_connection(*split(address))
                 await exchange(reader, writer)
-        except (OSError, EOFError, TimeoutError):
+        except OSError, EOFError, TimeoutError:
             self.window.failed.append(at)
         finally:
             if writer is not None:

@@ -112,9 +112,9 @@ def _draw_row(row: Row, top: int) -> Iterator[str]:
             if edge < bottom:
                 yield svg.box(_position(second), edge, BAR_WIDTH - 1, bottom - edge, color)
             bottom = edge
-    for label, second in zip(EVENTS, row.events, strict=True):
-        yield svg.box(_position(second) - 1, top - 16, 1, BAR_HEIGHT + 16, "#59636e")
-        yield f'<g font-size="12" fill="#59636e">{svg.text(_position(second) + 4, top - 10, label)}</g>'
+    for label, moment in zip(EVENTS, row.events, strict=True):
+        yield svg.box(_position(moment) - 1, top - 16, 1, BAR_HEIGHT + 16, "#59636e")
+        yield f'<g font-size="12" fill="#59636e">{svg.text(_position(moment) + 4, top - 10, label)}</g>'
 
 
 def _position(second: float) -> int:

@@ -274,7 +274,7 @@ def run_once(system: str, number: int, options: argparse.Namespace) -> Result | 
 def render_table(titles: Sequence[str], rows: Mapping[str, Sequence[str]]) -> str:
     lines = [titles, ["---"] * len(titles), *([name, *cells] for name, cells in rows.items())]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    return "".join(f"| {' | '.join(map(str.ljust, line, widths))} |\n" for line in lines)
+    return "".join(f"| {' | '.join(map(str.ljust, line, widths, strict=True))} |\n" for line in lines)
 
 
 def render_tables(results: Mapping[str, Sequence[Result]]) -> Iterator[str]:

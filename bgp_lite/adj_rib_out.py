@@ -367,7 +367,7 @@ def _is_valid(prefix: Prefix) -> bool:
         family, nlri = prefix
         is_typed = type(prefix) is Prefix and type(family) is Family and type(nlri) is bytes
         return is_typed and len(nlri) == _LENGTHS[family][nlri[0]]
-    except (IndexError, TypeError, ValueError):
+    except IndexError, TypeError, ValueError:
         return False
 
 

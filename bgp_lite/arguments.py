@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from ipaddress import IPv4Address, IPv6Address
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias
 
 AddressLike: TypeAlias = str | IPv4Address | IPv6Address
-Given = TypeVar("Given", contravariant=True)
-Stored = TypeVar("Stored", covariant=True)
 
 
-class Field(Protocol[Given, Stored]):
+class Field[Given, Stored](Protocol):
     """Tells type checkers that a field of a dataclass accepts more types than it stores."""
 
     def __get__(self, instance: object, owner: object) -> Stored: ...

@@ -71,7 +71,7 @@ def parse_prefix(text: PrefixLike) -> Prefix:
     family = Family.IPV6 if ":" in address else Family.IPV4
     try:
         packed = socket.inet_pton(family.af, address)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise UsageError(f"{text!r}: {address!r} is not an IP address") from None
     if not slash:
         return Prefix(family, _HOST[family] + packed)

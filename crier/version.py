@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import subprocess
 import time
-from functools import lru_cache
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +23,7 @@ _LONGEST_NUMBER: Final = 10
 _ROOT: Final = Path(__file__).resolve().parents[1]
 
 
-@lru_cache  # `make image` runs this module on Python 3.8, which lacks `cache`
+@cache
 def version() -> str:
     """Return the version of this program.  Without a commit or package metadata, it ends in `.dev0`."""
     if not RELEASE.endswith(".dev"):
@@ -63,5 +63,5 @@ def find_commit() -> str:
     command = ["git", "-C", str(_ROOT), "log", "-1", "--format=%ct %H"]
     try:
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""

@@ -58,7 +58,7 @@ def _show_capture(file: io.BufferedReader, wire: Wire, options: argparse.Namespa
     try:
         for frame in pcap.read_frames(file):
             reader.add(frame)
-    except (pcap.PcapError, KeyboardInterrupt):  # a truncated file, or the end of `tcpdump -w - |`
+    except pcap.PcapError, KeyboardInterrupt:  # a truncated file, or the end of `tcpdump -w - |`
         if reader.has_neighbor_frames:
             reader.finish()
         raise

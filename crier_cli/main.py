@@ -49,7 +49,7 @@ def _is_interrupt(problem: BaseException | None) -> bool:
     return isinstance(problem, KeyboardInterrupt) or any(map(_is_interrupt, causes))
 
 
-def _handle_unraisable(event: "sys.UnraisableHookArgs") -> None:
+def _handle_unraisable(event: sys.UnraisableHookArgs) -> None:
     """Exit if Ctrl-C has hit a finalizer, where Python would print it and go on."""
     if _is_interrupt(event.exc_value):
         os._exit(INTERRUPTED)

@@ -33,7 +33,7 @@ from speaker.standalone.settings import (
 
 API_SERVER_CHECK: Final = "https://127.0.0.1:6443/livez"
 API_SERVER_KEY: Final = "/etc/kubernetes/crier-key"
-IMAGE_PYTHON: Final = "/usr/bin/python3.11"
+IMAGE_PYTHON: Final = "/usr/bin/python3"
 
 
 def main(argv: list[str]) -> int:

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs a command in a copy of this checkout on a new, minimal Debian: `hack/bare.sh SUITE COMMAND [PACKAGE...]`.
 #
-#     hack/bare.sh trixie 'make demo && make test'
+#     hack/bare.sh forky 'make demo && make test'
 #
 # The system has only git, make, Python and the PACKAGEs, so a missing installation step fails even if this machine
 # has the program. Needs root. The system and all its processes end with the command.

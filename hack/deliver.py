@@ -2,8 +2,7 @@
 """Builds the image of the current commit, and brings it to the nodes of kubectl's cluster: `make image`.
 
 Only then it writes the manifests and the chart, so they never name an image that the nodes cannot get.
-It needs Docker, Podman, or Debian 12 with python3-pip and python3-setuptools.  It runs on the system's
-Python, so it and the modules that it imports keep to Python 3.8.
+It needs Docker, Podman, or what hack/rootfs.py needs.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 import release
 from release import run
 from release_properties import Release
-from rootfs import MACHINES
+from rootfs import MACHINES, PYTHON
 
 sys.path.append(str(release.CHECKOUT))  # `make image` needs no virtual environment
 from crier.kube.model.distributions import DISTRIBUTIONS, KUBEADM, Distribution, recognize_distribution
@@ -53,7 +53,7 @@ def main(argv: list[str]) -> int:
         sys.exit(f"image: {USAGE}")
     if options.image and ("/" not in options.image or ":" in options.image.rpartition("/")[2]):
         sys.exit(f"image: {options.image}: give a name with a registry and without a tag")
-    engine = "" if options.load and is_debian_12() else find_engine()
+    engine = "" if options.load and can_build_without_engine() else find_engine()
     nodes = read_nodes() if options.load or not options.arch else {}
     for name, each in nodes.items():
         if options.load and not each.distribution.ctr:
@@ -102,7 +102,7 @@ def read_nodes() -> dict[str, Node]:
 def build(made: Release, arch: str, scratch: Path, engine: str) -> Path:
     """Write the archive of the image, and return its path."""
     print(f"image: building {made.reference} for {arch}", file=sys.stderr)
-    if is_debian_12():
+    if can_build_without_engine():
         release.image(made, arch, scratch / "cache", scratch / arch)
     else:
         # Podman 4.3 does not define BUILDPLATFORM.  Docker does without it, and prints no such line.
@@ -118,11 +118,11 @@ def build(made: Release, arch: str, scratch: Path, engine: str) -> Path:
     return made.archive(arch)
 
 
-def is_debian_12() -> bool:
+def can_build_without_engine() -> bool:
     """Return True if this machine can do the work of the Dockerfile itself."""
-    version = Path("/etc/debian_version")
-    has_tools = sys.version_info[:2] == (3, 11) and all(map(importlib.util.find_spec, ("pip", "setuptools")))
-    return has_tools and version.exists() and version.read_text(encoding="utf-8").startswith("12.")
+    has_python = sysconfig.get_python_version() == PYTHON  # it compiles the image's bytecode
+    has_debians_keys = any(Path("/etc/apt/trusted.gpg.d").glob("debian-archive-*"))
+    return has_python and has_debians_keys and all(map(importlib.util.find_spec, ("pip", "setuptools")))
 
 
 def find_ctr(on_node: list[str]) -> list[str]:

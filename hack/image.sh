@@ -21,7 +21,7 @@ image() { buildah --storage-driver vfs --root "$scratch/images" --runroot "$scra
 
 echo "image: a base image"
 base=$scratch/base
-debootstrap --variant=minbase bookworm "$base" "$(hack/debian-mirror.sh)" >"$scratch/log" 2>&1 || { tail -n 5 "$scratch/log" >&2; die "debootstrap failed"; }
+debootstrap --variant=minbase forky "$base" "$(hack/debian-mirror.sh)" >"$scratch/log" 2>&1 || { tail -n 5 "$scratch/log" >&2; die "debootstrap failed"; }
 # Let the base image reach Debian's packages and PyPI like this machine, with its proxies and certificate authorities.
 : >"$base/etc/apt/sources.list"
 cp -r /etc/apt/sources.list* /etc/apt/apt.conf.d "$base/etc/apt/"
@@ -30,7 +30,7 @@ mkdir -p "$base/usr/local/share/ca-certificates"
 [ ! -e /etc/ssl/certs/ca-certificates.crt ] || cp /etc/ssl/certs/ca-certificates.crt "$base/usr/local/share/ca-certificates/machine.crt"
 made=$(image from scratch)
 image add -q "$made" "$base" / >/dev/null
-image commit -q --rm "$made" docker.io/library/debian:bookworm-slim >/dev/null
+image commit -q --rm "$made" docker.io/library/debian:forky-slim >/dev/null
 rm -rf "$base"
 
 echo "image: the Dockerfile"

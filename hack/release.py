@@ -2,7 +2,7 @@
 """Builds everything that a release page needs: `hack/release.py DIRECTORY [--image NAME] [--url URL]`.
 
 It uses the files of the current commit and no others.  The same commit gives the same files, as long as
-Debian has the same packages.  It needs Debian 12 with the packages that `make release` installs.
+Debian has the same packages.  It needs Debian, Python 3.14, and what `make release` installs.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ if [ ! -d "$home" ]; then
     mv "$new" "$home"
 fi
 libraries=$home/usr/lib/{machine}-linux-gnu
-set -- "$home/usr/bin/python3.11" -I "$home/usr/bin/crier" "$@"
+set -- "$home/usr/bin/python3" -I "$home/usr/bin/crier" "$@"
 exec "$libraries"/ld-linux-*.so.* --library-path "$libraries" "$@"
 """
 
@@ -240,8 +240,8 @@ def check(release: Release, arch: str, root: Path, plugin: Path) -> None:
     """Start the plugin, or the same files under emulation if this machine has another architecture."""
     command = [str(plugin)]
     if (machine := MACHINES[arch]) != platform.machine():
-        python, program = (str(root / "usr/bin" / name) for name in ("python3.11", "crier"))
-        command = [f"qemu-{machine}-static", "-L", str(root), python, "-I", program]
+        python, program = (str(root / "usr/bin" / name) for name in ("python3", "crier"))
+        command = [f"qemu-{machine}", "-L", str(root), python, "-I", program]
     printed = run(*command, "--version", environment={"XDG_CACHE_HOME": str(root.parent)}).strip()
     print(f"release: {arch} says: crier {printed}", file=sys.stderr)
     if printed != release.version:

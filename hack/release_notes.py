@@ -21,7 +21,7 @@ Or with Helm. Give the pool free addresses in the nodes' subnet:
       --set-json 'l2Advertisements={{"lan": {{}}}}'
     kubectl label namespace metallb-system pod-security.kubernetes.io/enforce=privileged
 
-The command `crier`, with Python 3.11 or newer:
+The command `crier`, with Python 3.14 or newer:
 
     pipx install {wheel}
 

@@ -5,7 +5,7 @@ The Dockerfile copies it into an empty image, and tests/e2e/image runs the progr
 what is shipped.  It has no shell and no package manager: only Python and libbpf from Debian (packages
 unpacked, not installed), our code, and the packages that it imports (`REQUIREMENTS`).
 
-It needs Debian after `apt-get update`, and Python 3.11 with pip and setuptools.
+It needs Debian 12 or newer, and Python 3.14 with pip and setuptools.
 """
 
 from __future__ import annotations
@@ -28,11 +28,13 @@ from typing import Final
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
 REQUIREMENTS: Final = CHECKOUT / "hack" / "image-requirements.txt"
 """Versions and hashes of the Python packages, made by hack/hashes.py."""
-PYTHON: Final = "3.11"
+PYTHON: Final = "3.14"
+SUITE: Final = "forky"
+"""The release of Debian whose packages the image has.  It is the first one with this Python."""
 MACHINES: Final = {"amd64": "x86_64", "arm64": "aarch64"}
 """The architectures of the image: their names at Debian and in container images, and in Python's wheels."""
 GLIBC: Final = (17, 28, 34)
-"""Minor versions of glibc 2 in the names of wheels that run on Debian 12."""
+"""Minor versions of glibc 2 in the names of wheels that run in the image."""
 SITE: Final = Path("usr/lib/python3/dist-packages")
 OURS: Final = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", "speaker")
 OPTIMIZED: Final = (
@@ -42,12 +44,13 @@ OPTIMIZED: Final = (
 """Crier's folders that lose their docstrings, because each node runs them.  `--help` needs some others."""
 
 DEBIAN: Final = (
-    "base-files", "netbase", "libc6", "libgcc-s1", "libssl3", "zlib1g", "libexpat1", "libffi8", "libbz2-1.0",
-    "liblzma5", "libuuid1", "python3.11-minimal", "libpython3.11-minimal", "libpython3.11-stdlib",
-    "libbpf1", "libelf1", "libstdc++6", "gcc-12-base",
+    "base-files", "netbase", "libc6", "libgcc-s1", "libssl3t64", "openssl-provider-legacy", "zlib1g",
+    "libzstd1", "libexpat1", "libffi8", "libbz2-1.0", "liblzma5", "libuuid1",
+    "python3.14-minimal", "libpython3.14-minimal", "libpython3.14-stdlib",
+    "libbpf1", "libelf1t64", "libstdc++6", "gcc-16-base",
 )  # fmt: skip
 """Debian packages in the image: Python, libbpf, and the libraries that they and the wheels link to (ldd).
-gcc-12-base has the licence of libgcc and libstdc++."""
+gcc-16-base has the licence of libgcc and libstdc++."""
 
 UNUSED: Final = (
     # documentation, translations, character sets of other systems; /usr/share/doc/*/copyright stays
@@ -55,10 +58,9 @@ UNUSED: Final = (
     "usr/share/pixmaps", "usr/share/applications", "usr/share/base-files", "usr/share/bug",
     "usr/share/python3",
     "usr/lib/x86_64-linux-gnu/gconv", "usr/lib/aarch64-linux-gnu/gconv", "etc/update-motd.d",
-    "etc/python3.11", "usr/lib/python3.11/sitecustomize.py",  # a link into that directory
+    "etc/python3.14", "usr/lib/python3.14/sitecustomize.py",  # a link into that directory
     # Python's own build tools
-    "usr/lib/python3.11/lib2to3", "usr/lib/python3.11/pydoc_data", "usr/lib/python3.11/ensurepip",
-    "usr/lib/python3.11/distutils", "usr/lib/python3.11/turtle.py", "usr/lib/python3.11/venv",
+    "usr/lib/python3.14/pydoc_data", "usr/lib/python3.14/turtle.py", "usr/lib/python3.14/venv",
     # the official client, except its configuration and its REST layer (crier/kube/official_client.py)
     f"{SITE}/kubernetes/aio", f"{SITE}/kubernetes/client/api", f"{SITE}/kubernetes/client/apis",
     f"{SITE}/kubernetes/client/models",
@@ -89,7 +91,7 @@ MOUNT_POINTS: Final = {
     "tmp": 0o1777, "run": 0o755, "etc/metallb": 0o755, "proc": 0o555, "sys": 0o555, "dev": 0o755,
 }  # fmt: skip
 
-LAUNCHER: Final = """#!/usr/bin/python3.11 -E
+LAUNCHER: Final = """#!/usr/bin/python3 -E
 import sys
 from {module} import {function}
 sys.exit({function}())
@@ -158,11 +160,12 @@ def fingerprint() -> str:
 
 def make_base(root: Path, arch: str, cache: Path) -> None:
     debian(root, arch, cache / "deb" / arch)
+    (root / "usr/bin/python3").symlink_to(f"python{PYTHON}")
     for name, text in OS_FILES.items():
         (root / name).write_text(text, encoding="utf-8")
     wheels(root / SITE, MACHINES[arch], cache / "pip")
     prune(root)
-    for part in (Path("usr/lib/python3.11"), SITE):
+    for part in (Path("usr/lib/python3.14"), SITE):
         compile_optimized(root, part)
 
 
@@ -175,17 +178,19 @@ def run(*command: str, cwd: Path | None = None) -> str:
 
 def debian(root: Path, arch: str, cache: Path) -> None:
     """Unpack the Debian packages, and write their control files to where image scanners read them."""
-    cache.mkdir(parents=True, exist_ok=True)
-    apt = ["apt-get", "-q"]
-    if arch != native():  # this machine has no lists of that architecture
-        for name in ("lists", "archives"):
-            (cache / name / "partial").mkdir(parents=True, exist_ok=True)
-        settings = {
-            "APT::Architecture": arch, "APT::Architectures": arch, "APT::Sandbox::User": "root",
-            "Dir::State::lists": cache / "lists", "Dir::State::status": "/dev/null", "Dir::Cache": cache,
-        }  # fmt: skip
-        apt += [f"-o{name}={value}" for name, value in settings.items()]
-        run(*apt, "update")
+    for name in ("lists", "archives"):
+        (cache / name / "partial").mkdir(parents=True, exist_ok=True)
+    # apt gets lists of its own, so the machine's release and architecture do not matter.
+    mirror = run("bash", str(CHECKOUT / "hack" / "debian-mirror.sh")).strip()
+    (cache / "sources.list").write_text(f"deb {mirror} {SUITE} main\n", encoding="utf-8")
+    settings = {
+        "APT::Architecture": arch, "APT::Architectures": arch, "APT::Sandbox::User": "root",
+        "Dir::Etc::SourceList": cache / "sources.list", "Dir::Etc::SourceParts": "/dev/null",
+        "Dir::State::lists": cache / "lists", "Dir::State::status": "/dev/null", "Dir::Cache": cache,
+        "Acquire::Languages": "none",
+    }  # fmt: skip
+    apt = ["apt-get", "-q", *(f"-o{name}={value}" for name, value in settings.items())]
+    run(*apt, "update")
     run(*apt, "download", *DEBIAN, cwd=cache)
     status = root / "var/lib/dpkg/status.d"
     status.mkdir(parents=True)

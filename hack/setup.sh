@@ -21,14 +21,14 @@ PROGRAMS='
     git                             2.30    -                image                      --version
     sysctl                          -       procps           test,system
     ping                            -       iputils-ping     test,system
-    clang-14                        14      clang-14         generate,system            --version
-    llvm-strip-14                   14      llvm-14          generate,system            --version
+    clang-22                        22      clang-22         generate,system            --version
+    llvm-strip-22                   22      llvm-22          generate,system            --version
     /usr/include/bpf/bpf_helpers.h  -       libbpf-dev       generate,system
-    python3                         3.8     -                image                      --version
+    python3                         3.14    -                image                      --version
     kubectl                         1.21    -                image,release              version --client
-    qemu-aarch64-static             7.2     qemu-user-static release                    --version
+    qemu-aarch64                    7.2     qemu-user        release                    --version
     mmdebstrap                      1.3     mmdebstrap       bare                       --version
-    go                              1.26    -                system                     version
+    go                              1.27    -                system                     version
     kubectl                         1.32    -                system                     version --client
     helm                            3.18    -                system                     version --short
     kube-apiserver                  1.34    -                system                     --version
@@ -66,8 +66,7 @@ PROGRAMS='
     iptables                        -       iptables         system
     qemu-system-aarch64             7.2     qemu-system-arm  long                       --version
 '
-OLDEST_PYTHON=3.11
-OLDEST_PIP=25.1.1
+OLDEST_PYTHON=3.14
 VENV=.venv
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/crier
 PYTHON=${PYTHON:-$(command -v $VENV/bin/python || command -v python$OLDEST_PYTHON || echo python3)}
@@ -111,10 +110,11 @@ find_outdated() {
 is_usable() { is_installed "$1" && [ -z "$(find_outdated "$1")" ]; }
 
 check_python() {
-    is_installed "$PYTHON" || die "Crier needs Python $OLDEST_PYTHON or newer (package python3)"
+    is_installed "$PYTHON" || die "Crier needs Python $OLDEST_PYTHON or newer"
     local version
     version=$("$PYTHON" --version)
-    ! is_older "${version#Python }" $OLDEST_PYTHON || die "$version is too old: Crier needs $OLDEST_PYTHON or newer"
+    ! is_older "${version#Python }" $OLDEST_PYTHON || die "$version is too old: Crier needs $OLDEST_PYTHON or newer.
+Install one, for example with uv or pyenv, and name it: make demo PYTHON=/path/to/python3"
 }
 
 # ------------------------------------------------------------------------------------------------ system packages
@@ -196,7 +196,7 @@ install_with_pip() {
 install_python_packages() {
     # The stamp changes with everything that decides what is installed, and with the path of the checkout, which an
     # editable install remembers.
-    local stamp installed pip_version
+    local stamp installed
     stamp=$({ pwd; cat setup.cfg pyproject.toml constraints.txt; "$PYTHON" --version; } | sha256sum | cut -d' ' -f1)
     installed=$(cat $VENV/.stamp 2>/dev/null || true)
     if [[ $installed = "$stamp lab,dev" || $installed = "$stamp $extras" ]]; then return; fi
@@ -205,10 +205,6 @@ install_python_packages() {
     if [ ! -x $VENV/bin/pip ] || [ "$($VENV/bin/python --version 2>&1)" != "$("$PYTHON" --version)" ]; then
         "$PYTHON" -m venv --clear $VENV || die "cannot make a virtual environment in $VENV"
     fi
-    # Debian 12's pip would need a minute longer to read PyPI's lists of files.
-    # A newer pip stays, because an older one may not run on its Python.
-    pip_version=$($VENV/bin/python -m pip --version | cut -d' ' -f2)
-    ! is_older "$pip_version" $OLDEST_PIP || install_with_pip pip==$OLDEST_PIP
     install_with_pip --config-settings editable_mode=compat --editable ".[$extras]"
     # pip would compile everything, on one core. Most of that is generated code of `kubernetes`, which Crier never imports.
     $VENV/bin/python -m compileall -qq -j0 -x '/(kubernetes/(aio|client/(api|models))|mypyc?|pip|scapy/contrib)/' $VENV/lib ||
@@ -247,8 +243,6 @@ download_programs_of_system_tests() {
         warn "no download of kube-apiserver and Helm with micromamba; the tests compile them once"
     download helm-4 helm kubernetes-helm=4.2 kustomize=5.8 ||
         warn "no download of Helm 4 and kustomize with micromamba, so their tests will fail"
-    download python-3.8 python3 python=3.8 ||
-        warn "no download of Python 3.8 with micromamba, so a test of make image will fail"
     [ "$target" != long ] || download kubernetes-1.29 kube-apiserver kubernetes-server=1.29 ||
         warn "no download of Kubernetes 1.29 with micromamba, so its tests will fail"
 }

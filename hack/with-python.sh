@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs a command in a copy of this checkout, with a Python from conda-forge: `hack/with-python.sh VERSION COMMAND`.
 #
-#     hack/with-python.sh 3.14 'make demo test'
+#     hack/with-python.sh 3.15 'make demo test'
 #
 # The VERSION `newest` is the newest one that conda-forge has.
 set -euo pipefail

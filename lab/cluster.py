@@ -263,7 +263,7 @@ class Cluster:
         try:
             listening = json.loads(line)["listening"]
             local = next(text for text in listening if "127.0.0.1" in text)
-        except (ValueError, KeyError, TypeError, StopIteration):
+        except ValueError, KeyError, TypeError, StopIteration:
             raise LabError(f"the API did not start:\n{api.tail()}") from None
         write_kubeconfig(self._node_kubeconfig, self.server)
         return local if local.startswith("http") else f"http://{local}"
@@ -606,7 +606,7 @@ def _fetch_status(namespace: str) -> dict[str, Any] | None:
 
     try:
         document = json.loads(netns.inside(namespace, fetch))
-    except (OSError, http.client.HTTPException, ValueError):
+    except OSError, http.client.HTTPException, ValueError:
         return None  # the speaker is starting, has ended, or is stopped
     return document if isinstance(document, dict) else None
 

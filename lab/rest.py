@@ -129,7 +129,7 @@ class Rest:
         while True:
             try:
                 yield from self._watch_once(collection)
-            except (OSError, http.client.HTTPException, ValueError, KeyError, RestError):
+            except OSError, http.client.HTTPException, ValueError, KeyError, RestError:
                 # The server is down, or the resourceVersion is too old: list again.
                 time.sleep(RECONNECT_PAUSE)
 

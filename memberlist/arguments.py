@@ -6,18 +6,16 @@ import inspect
 import math
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias
 
 from memberlist.errors import UsageError
 
 Host: TypeAlias = str | IPv4Address | IPv6Address
 Seed: TypeAlias = Host | tuple[Host, int]
 """The address of a member to join."""
-Given = TypeVar("Given", contravariant=True)
-Stored = TypeVar("Stored", covariant=True)
 
 
-class Field(Protocol[Given, Stored]):
+class Field[Given, Stored](Protocol):
     """Tells type checkers that a field of a dataclass accepts more types than it stores."""
 
     def __get__(self, instance: object, owner: object) -> Stored: ...

@@ -10,7 +10,6 @@ from __future__ import annotations
 import inspect
 import logging
 from collections.abc import Callable, Collection
-from typing import TypeVar
 
 from memberlist.arguments import check_callback, check_octets
 from memberlist.errors import MemberlistError, UsageError
@@ -21,8 +20,6 @@ from memberlist.wire.gomsgpack import MAX_META
 from memberlist.wire.packet import MAX_PAYLOAD
 
 log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class Delegate:
@@ -219,7 +216,7 @@ def _check_fits(messages: list[bytes], overhead: int, limit: int) -> list[bytes]
     return messages
 
 
-def _call(hook: Callable[[], T], default: T) -> T:
+def _call[T](hook: Callable[[], T], default: T) -> T:
     try:
         return hook()
     except Exception:

@@ -111,7 +111,7 @@ def _several(text: str) -> list[list[bytes]]:
     if text.startswith("["):
         try:
             listed = json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return []
         if not isinstance(listed, list) or not listed:
             raise ConfigError("a JSON list of no keys")

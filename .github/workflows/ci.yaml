@@ -21,13 +21,12 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 360
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       env:
         GOTOOLCHAIN: auto # fetches a newer Go for a module that needs it, which the image would refuse
       # The tests create network namespaces, load BPF programs, and run containers in cgroups of their own.
       options: --privileged --init --cgroupns=host
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends python3-venv
       - name: Allow user namespaces, which Ubuntu restricts, for the demo without root
         run: sysctl --ignore --write kernel.apparmor_restrict_unprivileged_userns=0
       - uses: actions/checkout@v7
@@ -35,10 +34,12 @@ jobs:
           fetch-depth: 0 # the updates start from earlier releases
           persist-credentials: false
       - run: git config --system --add safe.directory "$PWD" # not --global: the lab's programs have another HOME
-      - uses: mamba-org/setup-micromamba@v3 # for Helm, kustomize, kube-apiserver and other Pythons
+      - uses: mamba-org/setup-micromamba@v3 # for Helm, kustomize, kube-apiserver and Python
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - run: micromamba create --yes --prefix /opt/python --channel conda-forge "python=$(cat .python-version)"
+      - run: ln -s /opt/python/bin/python3* /usr/local/bin/
       - run: ${{ matrix.command }}
   command:
     name: the command on ${{ matrix.system }}
@@ -54,7 +55,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.14"
+          python-version: "3.15"
       - run: python -m pip install --constraint constraints.txt .
       - run: crier --version
       - run: python tests/crier_cli/smoke.py

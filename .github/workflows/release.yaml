@@ -11,7 +11,7 @@ jobs:
       contents: read
   build:
     runs-on: ubuntu-latest
-    container: debian:bookworm
+    container: debian:forky
     permissions:
       contents: read
     steps:

@@ -96,7 +96,7 @@ class FormerAddressesLease:
             else:
                 response = await self._api.create(LEASES, body, namespace=self._namespace)
             self._version, self._stored = decode_meta(response).resource_version or "", text
-        except (AlreadyExists, Conflict, NotFound):
+        except AlreadyExists, Conflict, NotFound:
             await self._read()
             raise
 

@@ -67,7 +67,8 @@ class ConfigObjects:
 
     @classmethod
     def of(cls, by_kind: Mapping[Resource, Iterable[Any]], **others: Any) -> ConfigObjects:
-        return cls(**others | {_KINDS[resource][0]: tuple(each) for resource, each in by_kind.items()})
+        fields: dict[str, Any] = {_KINDS[resource][0]: tuple(each) for resource, each in by_kind.items()}
+        return cls(**others | fields)
 
     def list_kind(self, resource: Resource) -> tuple[Any, ...]:
         return tuple(getattr(self, _KINDS[resource][0]))

@@ -187,7 +187,7 @@ class ConfigStatusWriter:
                 subresource="status",
             )
             self._overwrites.record_write(key, counters, trio.current_time())
-        except (NotFound, Conflict):
+        except NotFound, Conflict:
             self._wakeup.set()  # try again with the version that the watch delivers
         except Invalid as problem:
             # Before Kubernetes 1.30, even the status is refused if an old pool's spec violates a newer CRD.

@@ -141,7 +141,7 @@ def name_last_writer(document: bytes) -> str:
     """
     try:
         managers = _DECODER.decode(document).metadata.managed_fields
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         managers = ()
     others = [entry for entry in managers if entry.manager not in ("", OWN_MANAGER)]
     if not others:

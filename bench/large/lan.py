@@ -273,7 +273,7 @@ async def _wait_for_rest(cluster: Cluster, names: Sequence[str] = crowd.REAL) ->
 
     before = [-1.0] * len(names)
     with trio.move_on_after(PATIENCE):
-        while max(map(operator.sub, used := [*map(read, names)], before)) > 0.9:
+        while max(map(operator.sub, used := [*map(read, names)], before, strict=True)) > 0.9:
             before = used
             await trio.sleep(3.0)
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -40,8 +40,6 @@ FIRST_PORT: Final = 20000
 """The port on which the first speaker serves its documents."""
 MEMORY_LIMIT: Final = 512
 """MiB for a pod of the controller or of a speaker, as in the manifests."""
-
-T = TypeVar("T")
 
 
 def name_node(number: int) -> str:
@@ -155,7 +153,7 @@ class Stage:
             raise LabError(f"{module} has ended")
 
 
-def play(nodes: int, vips: int, work: Callable[[Stage], T], *, server: str = __name__) -> T:
+def play[T](nodes: int, vips: int, work: Callable[[Stage], T], *, server: str = __name__) -> T:
     """Start the API server, and return the result of `work`, which runs in the same network namespace.
 
     `server`: the module that calls `serve`.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from bench.large import objects
 from bench.large.objects import SYSTEM, Stage, address_node
@@ -30,8 +30,6 @@ TICK: Final = 1.0
 """Seconds after which a speaker has done the work that waits for its timers."""
 MAX_REST_LOAD: Final = 0.1
 """A program that uses a larger share of a core is still at work."""
-
-T = TypeVar("T")
 
 
 class Program(NamedTuple):
@@ -60,7 +58,7 @@ class Program(NamedTuple):
         return Cost(*(max(now - then, 0) for now, then in zip(self.read_totals(), before, strict=True)))
 
 
-def play(nodes: int, services: int, work: Callable[[Stage], T]) -> T:
+def play[T](nodes: int, services: int, work: Callable[[Stage], T]) -> T:
     """Return the result of `work`, which runs on a node with the API server, on a LAN of its own."""
 
     def connect_and_work(stage: Stage) -> T:

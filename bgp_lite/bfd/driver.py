@@ -310,7 +310,7 @@ class Driver:
                 return
             try:
                 data, ancillary, flags, _ = running.sockets.receiver.recvmsg(MAX_DATAGRAM, 128)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return
             except OSError:
                 continue  # an ICMP error; if no packets arrive, the detection time will expire

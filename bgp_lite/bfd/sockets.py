@@ -68,7 +68,7 @@ class Peer:
                 continue
             try:
                 ipaddress.ip_address(text.partition("%")[0])  # type: ignore[union-attr]
-            except (AttributeError, ValueError):
+            except AttributeError, ValueError:
                 raise UsageError(f"{name}: {text!r} is not the text of an IP address") from None
         if self.device is not None and not isinstance(self.device, str):
             raise UsageError(f"device: {self.device!r} is not the name of an interface")

@@ -23,7 +23,6 @@ from bgp_lite.wire.attributes import LargeCommunity, Path, graceful_shutdown_pat
 
 OPTIONS = ("community", "local-pref", "check", "disable-file")
 """The options of a route."""
-# Python 3.11.2, which Debian 12 has, gets the same pattern with a possessive quantifier wrong.
 _BEFORE_COMMENT = re.compile(r"""(?>(?:'[^']*'|"(?:\\.|[^"\\])*"|[^'"#]|(?<=\S)\#)*)(?=\#)""")
 """The start of a line, up to a `#` that begins a word outside of quotes."""
 

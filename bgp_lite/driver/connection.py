@@ -73,7 +73,7 @@ class Connection:
                 # Read until the end: closing with unread data sends RST, which can overtake the data.
                 while await self.receive(65536):
                     pass
-            except (ConnectionLost, OSError):
+            except ConnectionLost, OSError:
                 pass
 
     def close(self) -> None:

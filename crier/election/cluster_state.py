@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 from msgspec import Struct
 
@@ -113,10 +113,7 @@ class OfService(Protocol):
     def service_key(self) -> str: ...
 
 
-T = TypeVar("T", bound=OfService)
-
-
-class ObjectsByService(Generic[T]):
+class ObjectsByService[T: OfService]:
     """Groups objects by their Service, and sorts only the groups that changed."""
 
     def __init__(self) -> None:
@@ -150,7 +147,7 @@ class ObjectsByService(Generic[T]):
         return services
 
 
-def group_by_service(objects: Iterable[T]) -> dict[str, tuple[T, ...]]:
+def group_by_service[T: OfService](objects: Iterable[T]) -> dict[str, tuple[T, ...]]:
     """Return the objects of each Service, sorted by name."""
     groups: dict[str, list[T]] = {}
     for obj in objects:
@@ -164,7 +161,7 @@ def find_announcing_nodes(statuses: Iterable[ServiceL2Status]) -> dict[str, str]
     return {each.service_key: each.node or each.node_label for each in statuses if not each.is_unplaced}
 
 
-def _sorted_by_name(objects: Iterable[T]) -> tuple[T, ...]:
+def _sorted_by_name[T: OfService](objects: Iterable[T]) -> tuple[T, ...]:
     return tuple(sorted(objects, key=lambda obj: obj.name))
 
 

@@ -15,7 +15,7 @@ import re
 import ssl
 from collections.abc import Callable
 from enum import Enum
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlencode
 
 import msgspec
@@ -46,8 +46,6 @@ TOKEN_RETRY: Final = 5.0
 REQUEST_TIMEOUT: Final = 8.0
 MAX_AT_ONCE: Final = 16
 """Largest number of requests in flight."""
-
-T = TypeVar("T")
 
 
 class _TokenStatusWire(msgspec.Struct, frozen=True):
@@ -117,7 +115,9 @@ class PodClient:
             if is_hopeless(pod):
                 scope.deadline = min(scope.deadline, trio.current_time() + self.timeout / 5)
 
-    async def fetch(self, pod: ProgramPod, path: str, document_type: type[T], timeout: float = math.inf) -> T:
+    async def fetch[T](
+        self, pod: ProgramPod, path: str, document_type: type[T], timeout: float = math.inf
+    ) -> T:
         """Fetch the document `path` from a pod and decode it.  Raises Unreachable.
 
         `timeout` can shorten the client's timeout.  It starts when the request is sent, not while the request
@@ -126,7 +126,7 @@ class PodClient:
         async with self._limiter:
             return await self._fetch(pod, path, document_type, timeout)
 
-    async def _fetch(self, pod: ProgramPod, path: str, document_type: type[T], timeout: float) -> T:
+    async def _fetch[T](self, pod: ProgramPod, path: str, document_type: type[T], timeout: float) -> T:
         timeout = min(timeout, self.timeout)
         token_header = PROXIED_TOKEN if self.via is Via.PROXY else "Authorization"
         headers = {token_header: f"Bearer {await self._get_token()}"}

@@ -425,7 +425,7 @@ class ClusterReader:
             async with aclosing(pages):
                 async for page in pages:
                     return next(map(ProgramPod.decode, map(bytes, page.items)), None)
-        except (ApiError, DecodeError):
+        except ApiError, DecodeError:
             pass
         return pod
 

@@ -14,7 +14,7 @@ import os
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from enum import Enum
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 import trio
@@ -25,8 +25,6 @@ from crier.kube.pages import PAGE, Page, Pager
 from crier.kube.resources import Resource
 from crier.kube.retry import repeat_while_busy
 from crier.kube.transport import Transport
-
-T = TypeVar("T")
 
 REQUEST_TIMEOUT: Final = 10.0
 MAX_CONCURRENT: Final = 16
@@ -173,7 +171,7 @@ class Api:
         label_selector: str = "",
         field_selector: str = "",
         limit: int = PAGE,
-    ) -> AsyncGenerator[Page, None]:
+    ) -> AsyncGenerator[Page]:
         """List objects, and yield them in pages. If this raises `Gone`, the caller must start again."""
         pager = Pager(
             self.transport,
@@ -267,7 +265,7 @@ class Api:
         body = {"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"uid": uid}} if uid else None
         return await self._request("DELETE", resource.path(namespace, name), body=body)
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         """Run a function in a worker thread. The function can send requests with `call`.
 
         For several requests this is faster than the async methods, which change the thread for each one.

@@ -56,7 +56,7 @@ class DynamicStateWatch:
         read = partial(self._api.get, LEASES, STATE_LEASE, namespace=self._namespace)
         try:
             return StateLease.decode(await read_with_retries(read, "dynamic_pools_not_read"))
-        except (NotFound, Forbidden, DecodeError):
+        except NotFound, Forbidden, DecodeError:
             return None
 
     def _use(self, lease: StateLease | None) -> None:

@@ -103,7 +103,7 @@ def api_error(status: int, body: bytes, retry_after: str | None = None) -> ApiEr
     """Return the error for an HTTP response. `retry_after` is the value of the header Retry-After."""
     try:
         return status_error(_STATUS.decode(body), status, retry_after)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         text = body[:_MAX_MESSAGE].decode("utf-8", "replace").strip() or "no explanation"
         return status_error(StatusWire(message=text), status, retry_after)
 

@@ -110,7 +110,7 @@ class ExecPlugin:
             output = msgspec.convert(without_nulls(read_document(data)), _OutputWire)
         except msgspec.ValidationError as problem:
             raise ValueError(f"it printed no ExecCredential: {problem}") from None
-        except (ValueError, yaml.YAMLError, RecursionError):  # their texts may show the token
+        except ValueError, yaml.YAMLError, RecursionError:  # their texts may show the token
             raise ValueError("it printed no valid JSON") from None
         if output.api_version != self._plugin.api_version:
             raise ValueError(f"its output does not have the apiVersion {self._plugin.api_version}")

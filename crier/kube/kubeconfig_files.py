@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import yaml
@@ -18,8 +18,6 @@ import yaml
 from crier.kube.access import NoCluster
 from crier.kube.model.distributions import DISTRIBUTIONS
 from crier.kube.tls import Pem
-
-T = TypeVar("T")
 
 MAX_FILE: Final = 64 * 1024 * 1024
 """Limit for the size of a kubeconfig, in bytes."""
@@ -40,7 +38,7 @@ class Entry(NamedTuple):
         """The directory at which relative paths begin."""
         return Path(os.path.abspath(self.path)).parent
 
-    def read(self, field: str, kind: type[T]) -> T:
+    def read[T](self, field: str, kind: type[T]) -> T:
         """Return a field; an empty value if it is missing.  Raises ValueError if it has another type."""
         value = self.fields.get(field)
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -13,7 +13,6 @@ from crier.ops.pacing import backoff_seconds
 
 log = logs.get(__name__)
 
-T = TypeVar("T")
 
 MAX_REFUSALS: Final = 6
 """Number of refusals in a row that show a missing permission.  With the backoff, they take about two seconds.
@@ -23,7 +22,7 @@ MIN_PAUSE: Final = 0.1
 """Seconds between two attempts if the server demands less."""
 
 
-async def repeat_while_busy(request: Callable[[], Awaitable[T]], timeout: float) -> T:
+async def repeat_while_busy[T](request: Callable[[], Awaitable[T]], timeout: float) -> T:
     """Return the result of `request`.  Like client-go, repeat it after the pause that a busy server demands.
 
     Raises TooManyRequests if the next attempt would begin later than `timeout` seconds after the first.
@@ -39,7 +38,7 @@ async def repeat_while_busy(request: Callable[[], Awaitable[T]], timeout: float)
         await trio.sleep_until(next_at)
 
 
-async def read_with_retries(read: Callable[[], Awaitable[T]], failure_event: str) -> T:
+async def read_with_retries[T](read: Callable[[], Awaitable[T]], failure_event: str) -> T:
     """Return the result of `read`.  Log each failure as `failure_event`, and try again.
 
     Raises NotFound at once, and Forbidden after `MAX_REFUSALS`.  The caller must then work without the

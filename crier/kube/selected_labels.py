@@ -8,11 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
-from typing import Any, TypeVar
+from typing import Any
 
 from crier.kube.watch import Mirror
-
-T = TypeVar("T")
 
 
 class SelectedLabels:
@@ -22,7 +20,7 @@ class SelectedLabels:
         self._keys: frozenset[str] = frozenset()
         self._mirrors: list[Mirror[Any]] = []
 
-    def mirror(
+    def mirror[T](
         self, decode: Callable[[bytes, AbstractSet[str]], T], *, keep_changes: bool = False
     ) -> Mirror[T]:
         """Return a new mirror. `decode` gets an object's JSON and the keys of the labels to keep.

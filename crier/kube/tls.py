@@ -42,7 +42,7 @@ def _make_context(
     context = create_urllib3_context(cert_reqs=ssl.CERT_NONE if is_insecure else ssl.CERT_REQUIRED)
     # As in Go, each configured certificate is a trust anchor, even that of an intermediate CA.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    # This default of Python 3.13 refuses a CA without key usage, as MicroK8s made them.
+    # This default refuses a CA without key usage, as MicroK8s made them.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # urllib3 would repeat this call for each connection, but a context must not change while threads use it.
     context.set_alpn_protocols(["http/1.1"])
@@ -50,7 +50,7 @@ def _make_context(
     if authorities is not None:
         try:
             context.load_verify_locations(cadata=authorities.decode("ascii", "ignore"))
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             raise OSError("the certificate authority is not a certificate in PEM format") from None
     elif not is_insecure:
         context.load_default_certs()

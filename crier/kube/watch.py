@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from types import MappingProxyType
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 import trio
@@ -36,7 +36,6 @@ from crier.ops.pacing import backoff_seconds
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 WATCH_SECONDS: Final = (300, 600)
 """Shortest and longest duration of a watch in seconds. It is random, so that clients do not reconnect
@@ -58,7 +57,7 @@ MAX_DELETED: Final = 2048
 """Limit for the deleted objects whose version is remembered. It shows that a late event about them is old."""
 
 
-class Mirror(Generic[T]):
+class Mirror[T]:
     """The local copy of all API objects of one kind. `watch` updates it. Use it only in the trio thread."""
 
     def __init__(self, decode: Callable[[bytes], T], *, keep_changes: bool = False) -> None:
@@ -240,7 +239,7 @@ class Mirror(Generic[T]):
         return any(removed)
 
 
-async def watch(
+async def watch[T](
     api: Api,
     resource: Resource,
     mirror: Mirror[T],
@@ -288,7 +287,7 @@ async def watch(
             await trio.sleep(backoff_seconds(failures))
 
 
-class _Watcher(Generic[T]):
+class _Watcher[T]:
     """Lists and watches the objects of one kind, and applies the changes to a `Mirror`."""
 
     def __init__(

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -17,10 +17,8 @@ from crier.kube.model.wire import decode, object_key
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
-
-class Change(msgspec.Struct, Generic[T], frozen=True):
+class Change[T](msgspec.Struct, frozen=True):
     """The new state of one object."""
 
     key: str
@@ -52,7 +50,7 @@ _STATUS: Final = msgspec.json.Decoder(StatusWire)
 _OBJECT: Final = msgspec.json.Decoder(_ObjectWire)
 
 
-class EventDecoder(Generic[T]):
+class EventDecoder[T]:
     """Converts watch events and objects of a list to changes. Logs and skips invalid ones."""
 
     def __init__(self, decode: Callable[[bytes], T]) -> None:

@@ -88,7 +88,7 @@ async def http_get(host: str, port: int, path: str) -> Reply:
         try:
             async with await trio.open_tcp_stream(host, port, local_address=source) as stream:
                 return await _get(stream, path, body)
-        except (OSError, trio.BrokenResourceError, h11.ProtocolError):
+        except OSError, trio.BrokenResourceError, h11.ProtocolError:
             return Reply("absent")
     return Reply("silent")
 

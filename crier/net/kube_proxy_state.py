@@ -104,7 +104,7 @@ def decode_config(text: str) -> ProxyConfig | None:
     try:
         document = json.loads(text, object_pairs_hook=_lower_names)
         return _convert(msgspec.convert(document, _ConfigzWire).config)
-    except (ValueError, msgspec.ValidationError, RecursionError):
+    except ValueError, msgspec.ValidationError, RecursionError:
         return None
 
 

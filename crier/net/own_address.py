@@ -21,5 +21,5 @@ def is_own_address(text: str) -> bool:
                 sock.bind((text, 0))
             sock.connect((text, _DISCARD_PORT))
             return not address.is_multicast and ip_address(sock.getsockname()[0]) == address
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False

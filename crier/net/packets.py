@@ -25,7 +25,7 @@ def ip_to_bytes(address: str) -> bytes:
     # This is several times faster than `ipaddress`.  A message can have 10,000 addresses.
     try:
         return socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
-    except (OSError, ValueError, UnicodeEncodeError):
+    except OSError, ValueError, UnicodeEncodeError:
         raise ValueError(f"{address!r} is not an IP address") from None
 
 

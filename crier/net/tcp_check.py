@@ -14,7 +14,7 @@ import socket
 import struct
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -38,10 +38,8 @@ _SHORTEST_POLL, _LONGEST_POLL = 0.001, 0.1
 _START_INTERVAL: Final = 0.002
 """Seconds between the starts of two tests."""
 
-T = TypeVar("T")
 
-
-async def run_paced(test: Callable[[T], Awaitable[None]], targets: Iterable[T]) -> None:
+async def run_paced[T](test: Callable[[T], Awaitable[None]], targets: Iterable[T]) -> None:
     """Run a test for each target concurrently, but start them one by one.
 
     Many ports can lead to one server, whose listen backlog a burst of connections would overflow.

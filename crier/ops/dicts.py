@@ -5,11 +5,7 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterator, Mapping, MutableMapping, ValuesView
 from itertools import chain, compress
 from operator import is_not
-from typing import Any, Final, Generic, TypeVar, overload
-
-K = TypeVar("K")
-V = TypeVar("V")
-T = TypeVar("T")
+from typing import Any, Final, overload
 
 _SHARDS: Final = 127
 """About the square root of 10,000 keys.  A prime, so that the hashes in a shard end differently."""
@@ -17,7 +13,7 @@ _MISSING: Final = object()
 _EMPTY_SHARD: Final[dict[Any, Any]] = {}
 
 
-class CopyOnWriteDict(MutableMapping[K, V]):  # noqa: PLW1641
+class CopyOnWriteDict[K, V](MutableMapping[K, V]):  # noqa: PLW1641
     """A dictionary that is cheap to copy, and to compare with its copies (`find_changed_keys`).
 
     The keys are spread over shards by their hash, so they have no order.  A copy shares each shard with its
@@ -55,7 +51,7 @@ class CopyOnWriteDict(MutableMapping[K, V]):  # noqa: PLW1641
     @overload
     def get(self, key: K, /) -> V | None: ...
     @overload
-    def get(self, key: K, default: V | T, /) -> V | T: ...
+    def get[T](self, key: K, default: V | T, /) -> V | T: ...
     def get(self, key: K, default: object = None, /) -> object:
         return self._shards[hash(key) % _SHARDS].get(key, default)
 
@@ -81,7 +77,7 @@ class CopyOnWriteDict(MutableMapping[K, V]):  # noqa: PLW1641
         return _Items(self)
 
 
-class _Values(ValuesView[V]):
+class _Values[V](ValuesView[V]):
     """Iterates as fast as a `dict`.  The base class would look up each key."""
 
     _mapping: CopyOnWriteDict[Any, V]
@@ -90,7 +86,7 @@ class _Values(ValuesView[V]):
         return chain.from_iterable(map(dict.values, self._mapping._shards))
 
 
-class _Items(ItemsView[K, V]):
+class _Items[K, V](ItemsView[K, V]):
     """See `_Values`."""
 
     _mapping: CopyOnWriteDict[K, V]
@@ -99,19 +95,19 @@ class _Items(ItemsView[K, V]):
         return chain.from_iterable(map(dict.items, self._mapping._shards))
 
 
-def find_changed_keys(before: Mapping[K, object], after: Mapping[K, object]) -> set[K]:
+def find_changed_keys[K](before: Mapping[K, object], after: Mapping[K, object]) -> set[K]:
     """Return the keys that were added or removed, or whose value is another object, even an equal one."""
     if before is after:
         return set()
     if isinstance(before, CopyOnWriteDict) and isinstance(after, CopyOnWriteDict):
         old, new = before._shards, after._shards
-        pairs = compress(zip(old, new, strict=True), map(is_not, old, new))
+        pairs = compress(zip(old, new, strict=True), map(is_not, old, new, strict=True))
         return {key for pair in pairs for key in find_changed_keys(*pair)}
     changed = {key for key, value in after.items() if before.get(key, _MISSING) is not value}
     return changed | (before.keys() - after.keys())
 
 
-class CommonKeys(Generic[K]):
+class CommonKeys[K]:
     """Follows the keys that two mappings have in common.  Each change must come as a new mapping."""
 
     def __init__(self) -> None:
@@ -126,7 +122,7 @@ class CommonKeys(Generic[K]):
         return self._keys
 
 
-def set_or_remove(values: MutableMapping[K, V], key: K, value: V | None) -> None:
+def set_or_remove[K, V](values: MutableMapping[K, V], key: K, value: V | None) -> None:
     """Set a value, or remove the key if the value is None."""
     if value is None:
         values.pop(key, None)

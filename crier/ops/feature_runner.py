@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import trio
 
@@ -27,11 +27,8 @@ MAX_RETRY: Final = 900.0
 RECOVERY_TIME: Final = 30.0
 """Seconds for which a new instance must run until the feature no longer counts as failed."""
 
-F = TypeVar("F")
-T = TypeVar("T")
 
-
-class FeatureRunner(ABC, Generic[F]):
+class FeatureRunner[F](ABC):
     """Holds the working instance of a feature.  Call `load`, and then `run`."""
 
     def __init__(
@@ -56,15 +53,15 @@ class FeatureRunner(ABC, Generic[F]):
     async def _start(self, feature: F, nursery: trio.Nursery) -> None:
         """Start the tasks of an instance."""
 
-    def _catch_up(self) -> None:
+    def _catch_up(self) -> None:  # noqa: B027
         """Tell the instance that replaces a failed one what it has missed."""
 
-    async def _fall_back(self) -> None:
+    async def _fall_back(self) -> None:  # noqa: B027
         """Establish the safe state.  This runs after the feature's tasks have ended, until the next try."""
 
     # ------------------------------------------------------------------------------------------------- hooks
 
-    def call(self, hook: Callable[[F], T], default: T) -> T:
+    def call[T](self, hook: Callable[[F], T], default: T) -> T:
         """Return the result of a hook; `default` if the feature has failed, now or before."""
         if self.feature is not None:
             with self.contain():
@@ -75,7 +72,7 @@ class FeatureRunner(ABC, Generic[F]):
         """Return a context in which an exception stops the feature."""
         return self._boundary.contain(on_failure=self._stop)
 
-    def describe(self, what: str, hook: Callable[[F], T], default: T) -> T:
+    def describe[T](self, what: str, hook: Callable[[F], T], default: T) -> T:
         """Do the same as `call` for a hook that only reports.  The feature goes on if that fails."""
         if self.feature is not None:
             with self.contain_report(what):

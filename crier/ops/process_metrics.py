@@ -33,7 +33,7 @@ def families(prefix: str = "process", pid: int | str = "self") -> Iterator[Repor
         def samples() -> Iterator[tuple[Labels, float]]:
             try:
                 value = read()
-            except (OSError, ValueError, IndexError):
+            except OSError, ValueError, IndexError:
                 return
             yield (), value
 

@@ -8,7 +8,7 @@ versions only in memory.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from crier.kube.model.errors import Problem
 
@@ -24,11 +24,7 @@ class ConfigObject(Protocol):
     def uid(self) -> str: ...
 
 
-T = TypeVar("T", bound=ConfigObject)
-V = TypeVar("V")
-
-
-class PreviousVersions(Generic[T]):
+class PreviousVersions[T: ConfigObject]:
     """Remembers the version of each object that is in use."""
 
     def __init__(self) -> None:
@@ -53,7 +49,7 @@ class PreviousVersions(Generic[T]):
         return tuple(chosen)
 
 
-class LastValid(Generic[T, V]):
+class LastValid[T: ConfigObject, V]:
     """Reads the objects of one kind, and keeps the last valid version of each."""
 
     def __init__(self, read: Callable[[Iterable[T]], tuple[V, Sequence[Problem]]]) -> None:

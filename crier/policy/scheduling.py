@@ -48,7 +48,7 @@ def _matches(expression: NodeRequirement, labels: Mapping[str, str]) -> bool:
         case "Gt" | "Lt":
             try:
                 number, limit = int(value or ""), int(values[0])
-            except (ValueError, IndexError):
+            except ValueError, IndexError:
                 return False
             return number > limit if expression.operator == "Gt" else number < limit
     return False

@@ -8,18 +8,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import Generic, NamedTuple, TypeVar
-
-Value = TypeVar("Value")
+from typing import NamedTuple
 
 
-class _Entry(NamedTuple, Generic[Value]):
+class _Entry[Value](NamedTuple):
     order: int
     selector: Mapping[str, str]
     value: Value
 
 
-class SelectorIndex(Generic[Value]):
+class SelectorIndex[Value]:
     """Maps selectors to values, such as Services.  Each is filed under its namespace and its first label."""
 
     def __init__(self) -> None:

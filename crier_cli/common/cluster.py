@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 import trio
@@ -26,8 +26,6 @@ FOR_ELECTION: Final = ReadOptions(kinds=frozenset(FIELDS))
 """The data that is needed for the election, which computes the node that gets each Service's addresses."""
 SHORT_TIMEOUT: Final = 1.0
 """Timeout in seconds for a speaker that did not respond to an earlier request."""
-
-T = TypeVar("T")
 
 
 async def read_cluster(command: Command, options: ReadOptions) -> ClusterState:
@@ -105,7 +103,7 @@ def require_responding_speaker(cluster: ClusterState) -> None:
         raise CliError(Exit.PARTIAL, f"nothing was changed, because no speaker can confirm a move: {error}")
 
 
-async def fetch_from_speakers(
+async def fetch_from_speakers[T](
     command: Command, speakers: Iterable[Speaker], path: str, document_type: type[T], only: Sequence[str] = ()
 ) -> tuple[dict[str, T], dict[str, str]]:
     """Fetch a document from all these speakers in parallel.  Return the documents and the errors, by node.

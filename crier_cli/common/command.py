@@ -12,7 +12,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Any, Final, TextIO, TypeVar
+from typing import Any, Final, TextIO
 
 import msgspec
 import trio
@@ -34,8 +34,6 @@ from crier_cli.common.streams import CannotWrite, has_reader
 
 VERSION: Final = "crier.dev/v1"
 """`apiVersion` of the JSON documents."""
-
-T = TypeVar("T")
 
 
 class CliError(Exception):
@@ -67,7 +65,7 @@ class Command:
         """Print the subcommand's result as JSON or YAML."""
         print_document(kind, document, as_yaml=self.options.yaml)
 
-    def print_result(self, kind: str, result: T, show: Callable[[Command, T], None]) -> None:
+    def print_result[T](self, kind: str, result: T, show: Callable[[Command, T], None]) -> None:
         """Print the subcommand's result: as text with `show`, or as the document that -o selects."""
         if self.options.json:
             self.print_document(kind, result)

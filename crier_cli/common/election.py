@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from crier.election.candidate_list import collect_nodes
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions, decide_lazily
@@ -52,8 +52,6 @@ from crier.policy.other_hosts import find_confirmed_hosts, without_api_server_vi
 from speaker.controlplane.l2.plan import L2Plan, plan
 from speaker.ipc.availability import Availability, Serving
 from speaker.ipc.messages import MemberStatus
-
-T = TypeVar("T")
 
 ANY_NODE: Final = ""
 """Passed to `plan` instead of the name of a node.  The name only affects the interfaces in the result, which
@@ -393,7 +391,7 @@ def read_availability(cluster: ClusterState) -> Availability:
 def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
     """Return the state of one speaker, in which each field is what more than half of the speakers report."""
 
-    def majority(read_field: Callable[[SpeakerMember], Iterable[T]]) -> tuple[T, ...]:
+    def majority[T](read_field: Callable[[SpeakerMember], Iterable[T]]) -> tuple[T, ...]:
         votes = Counter[T]()
         for member, count in reports.items():
             votes.update(dict.fromkeys(read_field(member), count))

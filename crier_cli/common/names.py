@@ -43,7 +43,7 @@ def complete_names(options: argparse.Namespace, resource: Resource, namespace: s
     try:
         with closing(Api(log_in(options, may_prompt=False), timeout=options.timeout)) as api:
             return trio.run(list_names, api, resource, namespace)
-    except (NoCluster, ApiError):
+    except NoCluster, ApiError:
         return []
 
 

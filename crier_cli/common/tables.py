@@ -195,5 +195,5 @@ def format_age_of(at: str, now: float) -> str:
     """Format the age of an RFC 3339 time.  Return `at` unchanged if it is not a time."""
     try:
         return format_age(max(0.0, now - parse_time(at)))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return at

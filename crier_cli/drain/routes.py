@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
-from typing import TypeVar
 
 from crier.diagnosis.address_groups import AddressGroup
 from crier.diagnosis.bgp_routes import ESTABLISHED
@@ -24,8 +23,6 @@ from crier_cli.common.cluster import fetch_from_speakers
 from crier_cli.common.command import Command
 from crier_cli.drain.steps import ROUTES_UNKNOWN, CheckResult, speaker_unreachable
 from speaker.controlplane.bgp.service_routes import NotRouted
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +127,7 @@ async def check_announced(
     """
     node_speakers = [speaker for speaker in speakers if speaker.node == node]
 
-    async def fetch(path: str, document_type: type[T]) -> T:
+    async def fetch[T](path: str, document_type: type[T]) -> T:
         documents, errors = await fetch_from_speakers(
             command, node_speakers, path, document_type, group.services
         )

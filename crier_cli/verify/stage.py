@@ -213,7 +213,7 @@ class Stage:
         """Create the namespace or an object in it.  Raises Refused, or ApiError if the API does not work."""
         try:
             return await self._api.create(resource, body, namespace=self.name)
-        except (Unavailable, TooManyRequests):
+        except Unavailable, TooManyRequests:
             raise
         except ApiError as problem:
             raise Refused(resource, problem) from None

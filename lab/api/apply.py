@@ -232,7 +232,7 @@ def _parsed_key(text: str) -> Object:
     """
     try:
         key = msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return {}
     return key if isinstance(key, dict) else {}
 

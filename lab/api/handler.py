@@ -124,7 +124,7 @@ class Handler:
             url = urlsplit(request.target)
             query = {name: values[-1] for name, values in parse_qs(url.query, keep_blank_values=True).items()}
             path = "/".join(unquote(step, errors="strict") for step in url.path.split("/"))
-        except (UnicodeDecodeError, ValueError):
+        except UnicodeDecodeError, ValueError:
             raise bad_request("the request line cannot be understood") from None
         call = Call(request, path, query)
         if path in _OPEN_PATHS:

@@ -85,7 +85,7 @@ class Pages:
     def _resume(self, kind: ResourceKind, token: str) -> _Rest:
         try:
             name = base64.b64decode(token, altchars=b"-_", validate=True).decode("ascii")
-        except (binascii.Error, UnicodeError, ValueError):
+        except binascii.Error, UnicodeError, ValueError:
             raise bad_request("continue key is not valid: illegal base64 data") from None
         rest = self._unfinished.get(name)
         if rest is None:

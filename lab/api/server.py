@@ -100,7 +100,7 @@ class HttpServer:
             with connection.scope:
                 while await self._exchange(connection):
                     pass
-        except (_Reset, _Broken):
+        except _Reset, _Broken:
             pass
         finally:
             self._connections.discard(connection)

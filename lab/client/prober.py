@@ -245,7 +245,7 @@ def exchange(process: LabProcess, what: str, arguments: Mapping[str, float | str
                     break
                 line += piece
         return json.loads(line)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise LabError(f"{process.name} has ended\n{process.tail()}") from None
 
 

@@ -333,7 +333,7 @@ class Client:
             elif (node := exchange.read()) is not None:
                 exchange.target.requests.record_reply(exchange.number, now, node)
                 self._close(exchange)
-        except (OSError, h11.ProtocolError, ValueError, RecursionError):
+        except OSError, h11.ProtocolError, ValueError, RecursionError:
             self._close(exchange)
 
     def _close(self, exchange: Exchange) -> None:

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from crier.ops.settings.duration import parse_seconds
 from lab import router
@@ -37,7 +37,6 @@ CONFLICTS = (
     ("interactive", "json"), ("interactive", "scenario"),
 )  # fmt: skip
 """Pairs of flags that cannot be combined."""
-T = TypeVar("T")
 
 
 class _Parser(argparse.ArgumentParser):
@@ -60,7 +59,7 @@ def _number(low: int, high: int) -> Callable[[str], int]:
     return parse
 
 
-def _checked(parse: Callable[[str], T]) -> Callable[[str], T]:
+def _checked[T](parse: Callable[[str], T]) -> Callable[[str], T]:
     """Wrap a parser so that argparse reports its LabError as a usage error."""
 
     def checked(text: str) -> T:

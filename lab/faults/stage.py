@@ -224,7 +224,7 @@ class Stage:
             try:
                 connection.request("GET", "/readyz")
                 return connection.getresponse().status == 200
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return False
             finally:
                 connection.close()
@@ -261,7 +261,7 @@ def _get(address: str, port: int) -> bool:
     try:
         connection.request("GET", "/")
         return bool(json.loads(connection.getresponse().read()))
-    except (OSError, http.client.HTTPException, ValueError):
+    except OSError, http.client.HTTPException, ValueError:
         return False
     finally:
         connection.close()

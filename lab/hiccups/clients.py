@@ -173,5 +173,5 @@ def find_pod(host: Host, vip: str) -> str:
 
     try:
         return netns.inside(host.netns, request)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""

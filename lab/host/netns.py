@@ -17,12 +17,10 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from crier.ops.system_calls import pidfd_open, pidfd_send_signal
 from lab.errors import LabError
-
-T = TypeVar("T")
 
 DIRECTORY: Final = Path("/run/netns")
 CLONE_NEWNET: Final = 0x40000000
@@ -77,7 +75,7 @@ def nft(name: str, ruleset: str) -> None:
     run("nsenter", f"--net={path(name)}", "nft", "-f", "-", stdin=ruleset)
 
 
-def inside(name: str, work: Callable[[], T]) -> T:
+def inside[T](name: str, work: Callable[[], T]) -> T:
     """Call `work` in a network namespace.  Return its result, or raise its exception."""
     results: list[T] = []
     problems: list[BaseException] = []

@@ -203,7 +203,7 @@ def _read_owner(directory: Path) -> Owner | None:
     try:
         record = json.loads((directory / "owner.json").read_text(encoding="utf-8"))
         return Owner(int(record["pid"]), int(record["started"]), bool(record["kept"]))
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
 
 

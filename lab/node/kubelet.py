@@ -245,7 +245,7 @@ class Kubelet:
         secret = self.api.get(f"/api/v1/namespaces/{SYSTEM}/secrets/{SECRET}")
         try:
             key = base64.b64decode((secret or {})["data"][SECRET_FILE], validate=True)
-        except (KeyError, TypeError, binascii.Error):
+        except KeyError, TypeError, binascii.Error:
             return False
         directory = self.secret_directory(node)
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -195,7 +195,7 @@ def _pcapng_frames(file: BinaryIO) -> Iterator[Frame]:
                 interfaces.append((struct.unpack_from(order + "H", block)[0], _read_unit(block[8:], order)))
             elif block_type in (_PACKET, _OLD_PACKET, _SIMPLE_PACKET):
                 yield _read_packet(block_type, block, order, interfaces)
-        except (struct.error, IndexError):
+        except struct.error, IndexError:
             raise PcapError("a block is not valid") from None
         kind = file.read(4)
         if 0 < len(kind) < 4:

@@ -12,7 +12,6 @@ import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import CancelledError
 from contextlib import contextmanager
-from typing import TypeVar, TypeVarTuple, Unpack
 
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
@@ -26,9 +25,6 @@ from memberlist.errors import MemberlistError, UsageError
 from memberlist.events import Event, Node
 from memberlist.statistics import Statistics
 from memberlist.wire.messages import Address
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 
 @contextmanager
@@ -58,13 +54,13 @@ class BlockingMember:
         self._member, self._portal = member, portal
         self._thread = portal.call(threading.get_ident)
 
-    def _call(self, method: Callable[[], T]) -> T:
+    def _call[T](self, method: Callable[[], T]) -> T:
         """Call a method that does not wait.  An observer is in the member's thread already."""
         if self._member.ended or threading.get_ident() == self._thread:
             return method()
         return self._portal.call(method)
 
-    def _wait(self, method: Callable[[Unpack[Ts]], Awaitable[T]], *arguments: *Ts) -> T:
+    def _wait[*Ts, T](self, method: Callable[[*Ts], Awaitable[T]], *arguments: *Ts) -> T:
         """Call a method that waits.  Raises MemberlistError if the member ends meanwhile."""
         if threading.get_ident() == self._thread:
             raise UsageError("observers and delegates must not wait; let another thread call this")
@@ -159,7 +155,7 @@ class BlockingMember:
                 event = self._wait(events.__anext__)
             except UsageError:
                 raise
-            except (StopAsyncIteration, MemberlistError):  # the member's `with` block has ended
+            except StopAsyncIteration, MemberlistError:  # the member's `with` block has ended
                 # Yield the events that were still waiting.
                 rest = events.take()
                 if rest is None:

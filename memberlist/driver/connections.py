@@ -60,6 +60,6 @@ class Connections:
                     is_supported = await tcp.keep_connection(
                         address, self._wire, changed, timeout=self._timeout
                     )
-                except (OSError, DecodeError):
+                except OSError, DecodeError:
                     is_supported = True  # the pings show whether the member is reachable
                 await anyio.sleep(RETRY_INTERVAL if is_supported else UNSUPPORTED_RETRY_INTERVAL)

@@ -12,13 +12,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 @asynccontextmanager
-async def in_own_task(context: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
+async def in_own_task[T](context: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
     """Enter and leave `context` in a new task.  If it fails meanwhile, cancel the task that has opened it."""
     entered: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     ended = asyncio.Event()

@@ -13,7 +13,7 @@ import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 import anyio
 
@@ -41,8 +41,6 @@ REFUSAL_DELAY: Final = 5.0
 Behind a load balancer, another member may reply next time."""
 MAX_SEEDS: Final = 4096
 """Limit for the number of seeds."""
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True, eq=False)
@@ -171,7 +169,7 @@ def _seed(host: str, port: int) -> _Seed:
         return _Seed(host, port)
 
 
-def choose(missing: Sequence[T], members: int, rng: random.Random, dials: int = DIALS) -> list[T]:
+def choose[T](missing: Sequence[T], members: int, rng: random.Random, dials: int = DIALS) -> list[T]:
     """Choose the seeds that this member connects to in one round, at random.
 
     In a cluster of many `members` the result is mostly empty, because each one connects only now and then.

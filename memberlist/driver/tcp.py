@@ -18,7 +18,7 @@ import os
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import anyio
 import anyio.lowlevel
@@ -51,7 +51,6 @@ CLOSE_TIMEOUT: Final = 0.1
 CHUNK: Final = 65536
 """Bytes that are read at once."""
 
-T = TypeVar("T")
 Serve = Callable[[StreamMessage], StreamMessage | None]
 
 
@@ -257,7 +256,7 @@ async def _read_reply(connection: socket.socket, to: Address, wire: Wire, timeou
     raise DecodeError("closed without an answer")
 
 
-async def _run_steps(steps: Steps[T], lock: anyio.Lock | None = None) -> T:
+async def _run_steps[T](steps: Steps[T], lock: anyio.Lock | None = None) -> T:
     """Let other tasks run between the steps.  Work with only one step does not wait for the lock.
 
     `steps` is a generator that pauses during long work, such as compression, and returns the result.

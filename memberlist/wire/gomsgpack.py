@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Annotated, Any, Final, Generic, TypeAlias, TypeVar, get_type_hints
+from typing import Annotated, Any, Final, TypeAlias, get_type_hints
 
 import msgpack
 
@@ -198,7 +198,7 @@ def _decode_bytes(value: object) -> bytes | None:
     if type(value) is list:
         try:
             return bytes(0 if item is None else item for item in value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise DecodeError("an array with something other than 0..255") from None
     raise DecodeError("neither bytes nor an array of them")
 
@@ -280,12 +280,11 @@ def _go_name(attribute: str) -> str:
     return "From" if attribute == "sender" else "".join(map(str.capitalize, attribute.split("_")))
 
 
-T = TypeVar("T")
 _MAP_HEADERS: Final = [bytes((0x80 | size,)) for size in range(16)]
 """The first byte of a map, by its number of fields."""
 
 
-class StructCodec(Generic[T]):
+class StructCodec[T]:
     """Encodes and decodes one type of Go struct."""
 
     def __init__(self, make: type[T]) -> None:

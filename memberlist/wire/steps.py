@@ -7,14 +7,12 @@ on a busy machine it stops an event loop that has real-time priority.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import TypeAlias, TypeVar
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[bool, None, T]
+type Steps[T] = Generator[bool, None, T]
 """A generator that yields True after each step, and returns the result."""
 
 
-def finish(steps: Steps[T]) -> T:
+def finish[T](steps: Steps[T]) -> T:
     """Do all steps at once, and return the result."""
     try:
         while True:

@@ -12,7 +12,7 @@ cluster's objects at one moment.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import trio
 
@@ -37,7 +37,6 @@ from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import ControlPlaneMessage, FailingPorts
 from speaker.settings import Settings
 
-T_co = TypeVar("T_co", covariant=True)
 NodeWeights: TypeAlias = tuple[tuple[str, int], ...]
 """The nodes that share the new connections of a Service, sorted by name, and the weight of each."""
 
@@ -46,7 +45,7 @@ keep_pools: Final[ResolvePools] = tuple
 """The resolver that leaves all pools as they are."""
 
 
-class Watched(Protocol[T_co]):
+class Watched[T_co](Protocol):
     """The speaker's copy of all API objects of one kind."""
 
     @property

@@ -107,7 +107,7 @@ async def has_other_key(member: PingMember, settings: Settings) -> bool:
         reply = await exchange((member.address, member.port), Ping(0, ""), Wire(keyring), timeout=TIMEOUT / 2)
     except Refused:  # the reply cannot be decrypted
         return True
-    except (OSError, ValueError, OverflowError, MemberlistError):
+    except OSError, ValueError, OverflowError, MemberlistError:
         return False
     # memberlist replies with an error text about encryption or decryption if the keys differ.
     return isinstance(reply, Error) and "crypt" in reply.error

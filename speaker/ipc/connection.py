@@ -103,7 +103,7 @@ class DataPlaneConnection:
                 except MessageError as problem:
                     log.error("message_not_sent", message=type(message).__name__, why=str(problem))
                     continue
-                except (trio.BrokenResourceError, trio.ClosedResourceError):
+                except trio.BrokenResourceError, trio.ClosedResourceError:
                     raise DataPlaneGone from None
 
     def _encode(self, message: ControlPlaneMessage) -> bytes:

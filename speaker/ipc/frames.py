@@ -41,7 +41,7 @@ class FrameReader:
         while len(self._buffer) < size:
             try:
                 data = await self._stream.receive_some(READ_SIZE)
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 return False
             if not data:
                 return False

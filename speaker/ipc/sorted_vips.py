@@ -10,7 +10,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from itertools import groupby
 from operator import attrgetter
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 MAX_CHANGES: Final = 512
 MIN_UNCHANGED: Final = 100
@@ -27,20 +27,19 @@ class HasAddress(Protocol):
     def address(self) -> str: ...
 
 
-Entry = TypeVar("Entry", bound=HasAddress)
-
-
 def is_worth_sending_changes(changed: int, total: int) -> bool:
     """Return whether to send only the changed VIPs.  Otherwise the complete list is cheap enough."""
     return changed <= MAX_CHANGES and total - changed >= MIN_UNCHANGED
 
 
-def find_entries(entries: tuple[Entry, ...], address: str) -> tuple[Entry, ...]:
+def find_entries[Entry: HasAddress](entries: tuple[Entry, ...], address: str) -> tuple[Entry, ...]:
     """Return the entries of one address."""
     return entries[_locate(entries, address)]
 
 
-def find_changed_addresses(before: tuple[Entry, ...], after: tuple[Entry, ...]) -> set[str]:
+def find_changed_addresses[Entry: HasAddress](
+    before: tuple[Entry, ...], after: tuple[Entry, ...]
+) -> set[str]:
     """Return the addresses whose entries were added, removed or changed.
 
     It walks both sorted lists as a merge does, and skips equal blocks with one comparison each.
@@ -64,7 +63,7 @@ def find_changed_addresses(before: tuple[Entry, ...], after: tuple[Entry, ...]) 
     return changed
 
 
-def replace_entries(
+def replace_entries[Entry: HasAddress](
     entries: tuple[Entry, ...], changed: Iterable[Entry], removed: Iterable[str] = ()
 ) -> tuple[Entry, ...]:
     """Return the list without the `removed` addresses, and with the `changed` entries for their addresses."""
@@ -76,6 +75,6 @@ def replace_entries(
     return tuple(result)
 
 
-def _locate(entries: tuple[Entry, ...] | list[Entry], address: str) -> slice:
+def _locate[Entry: HasAddress](entries: tuple[Entry, ...] | list[Entry], address: str) -> slice:
     start = bisect_left(entries, address, key=_ADDRESS)
     return slice(start, bisect_right(entries, address, start, key=_ADDRESS))

@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from ipaddress import ip_address
+from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Any, Final
 
@@ -59,7 +59,7 @@ def _host_address(text: str) -> Address:
         raise ValueError(f"{text[:80]!r} is not an IP address; {advice}") from None
     if address.is_loopback or address.is_multicast or address.is_unspecified:
         raise ValueError(f"{address} cannot be the address of a host on the LAN")
-    if address.version == 6 and address.ipv4_mapped is not None:
+    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
         raise ValueError(f"{address} is an IPv4 address in IPv6 form; write {address.ipv4_mapped}")
     if address.version == 6 and address.is_link_local:
         raise ValueError(

@@ -278,7 +278,7 @@ def function(place: str, value: Any) -> Iterator[str]:
         return
     try:
         parameters = list(inspect.signature(value).parameters.values())
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return
     for each in parameters:
         if (

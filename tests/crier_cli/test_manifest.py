@@ -95,9 +95,9 @@ def test_a_check_on_several_lines_stays_on_one_line_of_the_unit(capsys: pytest.C
 
 def test_the_static_pod_gets_the_check_as_typed(capsys: pytest.CaptureFixture[str]) -> None:
     """Kubernetes turns $$ in `args` into $, so the manifest doubles each $."""
-    manifest.main(["api-server", IMAGE, *FLAGS, "--check=/usr/bin/python3.11 -c 'open(\"/run/$$\")'"])
+    manifest.main(["api-server", IMAGE, *FLAGS, "--check=/usr/bin/python3 -c 'open(\"/run/$$\")'"])
     (container,) = yaml.safe_load(capsys.readouterr().out)["spec"]["containers"]
-    assert "--check=/usr/bin/python3.11 -c 'open(\"/run/$$$$\")'" in container["args"]
+    assert "--check=/usr/bin/python3 -c 'open(\"/run/$$$$\")'" in container["args"]
 
 
 def test_a_mistake_is_reported_before_the_manifest_is_in_use(capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from tests.docs.blocks import CHECKOUT
-from tests.e2e.installers.site import downloaded
 
 ENGINE = """
 echo "${0##*/} $*" >>"$HOME/calls"
@@ -36,7 +35,7 @@ class Laptop:
         (home / "bin").mkdir()
         for name in ("bash", "chmod", "cp", "dirname", "git", "head", "make", "mkdir", "rm", "sort", "tar"):
             (home / "bin" / name).symlink_to(shutil.which(name))
-        # Without site-packages, even Debian 12 needs a container engine.
+        # Without site-packages, even Debian needs a container engine.
         self.install(uname="echo Darwin", kubectl="echo v1.34.0", python3=f'exec {sys.executable} -S "$@"')
         self.run(f"mkdir origin; cd '{CHECKOUT}'; cp -R --parents {SOURCES} ~/origin")
         self.run("cd origin; git init; git add .; git -c user.name=a -c user.email=a commit -m first")
@@ -89,12 +88,6 @@ def test_podman_builds_again_and_again_if_docker_does_not_run(laptop):
     laptop.run(f"cd origin; {MAKE_IMAGE}; {MAKE_IMAGE}")
     assert laptop.last_call().startswith("podman push registry.example.org/crier:")
     assert "BUILDPLATFORM=linux/arm64" in (laptop.home / "calls").read_text()
-
-
-@pytest.mark.system
-def test_the_oldest_python_builds_the_image(laptop):
-    laptop.install(docker=ENGINE, python3=f'exec {downloaded("python-3.8", "python3")} "$@"')
-    laptop.run(f"cd origin; {MAKE_IMAGE}; rm -rf .git; {MAKE_IMAGE}")
 
 
 def test_on_macos_the_demo_runs_in_a_container_and_the_tests_refuse(laptop):

@@ -35,9 +35,9 @@ def test_the_image_does_not_depend_on_the_directory_of_the_build(directory: str,
 
 
 def test_no_link_to_the_removed_settings_of_python_stays(tmp_path: Path) -> None:
-    link = tmp_path / "usr/lib/python3.11/sitecustomize.py"
+    link = tmp_path / "usr/lib/python3.14/sitecustomize.py"
     link.parent.mkdir(parents=True)
-    link.symlink_to("../../../etc/python3.11/sitecustomize.py")
+    link.symlink_to("../../../etc/python3.14/sitecustomize.py")
     runpy.run_path(str(HACK / "rootfs.py"))["prune"](tmp_path)
     assert not link.is_symlink()
 

@@ -55,22 +55,3 @@ def test_make_image_refuses_an_old_kubectl_before_it_builds(printed, complaint, 
 
 def test_make_image_names_a_missing_kubectl(tmp_path):
     assert "kubectl is not installed" in run_setup("image", tmp_path).stderr
-
-
-@pytest.mark.parametrize(("pip", "is_replaced"), [("23.0.1", True), ("26.2", False)])
-def test_only_an_old_pip_is_replaced(pip, is_replaced, tmp_path):
-    for name in ("setup.cfg", "pyproject.toml", "constraints.txt"):
-        (tmp_path / name).touch()
-    python = tmp_path / ".venv/bin/python"
-    python.parent.mkdir(parents=True)
-    python.write_text(f"""#!/bin/sh
-        case $* in
-        --version) echo Python 3.15.0 ;;
-        *--version) echo pip {pip} from here ;;
-        *install*) echo "$*" ;;
-        esac""")
-    python.chmod(0o755)
-    programs = dict.fromkeys(("ip", "tc", "nft", "unshare", "setpriv"), "")
-    done = run_setup("demo", tmp_path, python, **programs)
-    assert done.returncode == 0, done.stderr
-    assert ("constraints.txt pip" in done.stdout) is is_replaced

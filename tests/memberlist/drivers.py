@@ -79,7 +79,7 @@ class _Awaitable:
 
         return call
 
-    def events(self, capacity: int = 1024) -> "_Events":
+    def events(self, capacity: int = 1024) -> _Events:
         return _Events(self._member, capacity)
 
 
@@ -87,7 +87,7 @@ class _Events:
     def __init__(self, member: BlockingMember, capacity: int) -> None:
         self._events = member.events(capacity)
 
-    def __aiter__(self) -> "_Events":
+    def __aiter__(self) -> _Events:
         return self
 
     async def __anext__(self) -> Event:

@@ -2,7 +2,7 @@
 
 import random
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from memberlist.config import Config
 from memberlist.core import Core
@@ -12,7 +12,6 @@ from memberlist.wire import codec
 from memberlist.wire.messages import VSN, Alive, PacketMessage, Ping
 
 SENDER = ("10.9.9.9", 999)
-T = TypeVar("T", bound=PacketMessage)
 
 
 def start_core(delegate: Delegate | None = None, **settings: Any) -> Core:
@@ -48,7 +47,7 @@ def sent_messages(effects: Iterable[Effect]) -> list[tuple[str, PacketMessage]]:
     ]
 
 
-def find_sent(kind: type[T], effects: Iterable[Effect]) -> list[tuple[str, T]]:
+def find_sent[T: PacketMessage](kind: type[T], effects: Iterable[Effect]) -> list[tuple[str, T]]:
     """Return receiver and content of the sent messages of one type."""
     return [(to, message) for to, message in sent_messages(effects) if isinstance(message, kind)]
 

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from crier.kube.model.bgpadvertisement import (
     BgpAdvertisement,
     attach_bgp_advertisements,
     read_bgp_advertisements,
 )
-
-T = TypeVar("T")
 
 
 class ConfigError(ValueError):
@@ -22,7 +20,7 @@ class ConfigError(ValueError):
         super().__init__("; ".join(self.problems))
 
 
-def strict(result: tuple[T, Sequence[object]]) -> T:
+def strict[T](result: tuple[T, Sequence[object]]) -> T:
     """Return the first part of the result of a `read_...` function.  Raises ConfigError for the errors."""
     value, problems = result
     if problems:

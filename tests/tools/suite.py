@@ -64,7 +64,7 @@ TOGETHER: Final = {
     "tests/e2e/image/": "image",
 }
 """Files that share a lab or a server, by the start of their paths.  One worker runs each group."""
-STRICT_PYTHON: Final = (3, 11)
+STRICT_PYTHON: Final = (3, 14)
 """The image's Python.  A newer one may deprecate what the pinned libraries use, which must fail no test."""
 GC_THRESHOLD: Final = 50_000
 """Allocations between two garbage collections.  The simulations allocate much, and make few cycles."""

@@ -17,11 +17,9 @@ import inspect
 import time
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Final, Self, TypeVar, cast
+from typing import Final, Self, cast
 
 import anyio
-
-T = TypeVar("T")
 
 PATIENCE: Final = 60.0
 """Seconds until a test gives up.  Most waits take milliseconds, but a busy machine can pause for long."""
@@ -99,7 +97,7 @@ def eventually(*tolerated: type[BaseException], patience: float = PATIENCE) -> A
     return Attempts(patience, tolerated)
 
 
-async def until(
+async def until[T](
     look: Callable[[], Awaitable[T]] | Callable[[], T],
     right: Callable[[T], object] = bool,
     *,
@@ -115,7 +113,7 @@ async def until(
     return found
 
 
-def wait_until(
+def wait_until[T](
     look: Callable[[], T], right: Callable[[T], object] = bool, *, patience: float = PATIENCE
 ) -> T:
     """Do the same as `until`, but block the thread."""

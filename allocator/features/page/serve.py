@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import trio
@@ -30,8 +30,6 @@ from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.service import Service
 from crier.ops.http.server import REQUEST_TIMEOUT, Response
-
-T = TypeVar("T")
 
 MAX_AGE: Final = 2.0
 """Seconds for which the state of the cluster is reused."""
@@ -197,7 +195,7 @@ class StatusPage:
         return replace(cluster, controller_started_at=self._started_at)
 
 
-async def _in_thread(work: Callable[[], T]) -> T:
+async def _in_thread[T](work: Callable[[], T]) -> T:
     return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
 
 

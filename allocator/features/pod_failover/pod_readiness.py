@@ -61,7 +61,7 @@ class ReadyCondition:
             return False
         try:
             since = parse_time(self.condition["lastTransitionTime"])
-        except (KeyError, TypeError, ValueError):  # the field is optional
+        except KeyError, TypeError, ValueError:  # the field is optional
             return True
         return since <= at
 

@@ -97,7 +97,7 @@ class CertificateManager:
             else:
                 body = {**document, "data": encoded}
                 await self._api.replace(SECRETS, self._secret, body, namespace=self._namespace)
-        except (AlreadyExists, Conflict):
+        except AlreadyExists, Conflict:
             return await self._ensure_secret()  # another replica has just written it
         log.info("webhook_certificate_created", object=self._secret)
         return outcome.data

@@ -84,7 +84,7 @@ def _read_authority(data: Mapping[str, bytes], now: datetime.datetime) -> _Autho
         constraints = certificates[0].extensions.get_extension_for_class(x509.BasicConstraints).value
         if not constraints.ca or certificates[0].public_key() != key.public_key():
             return None
-    except (ValueError, TypeError, x509.ExtensionNotFound):
+    except ValueError, TypeError, x509.ExtensionNotFound:
         return None
     return (
         _Authority(certificates[0], key, tuple(certificates[1:]))
@@ -104,7 +104,7 @@ def _is_valid_certificate(
         certificates[0].verify_directly_issued_by(authority.certificate)
         alternatives = certificates[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         good = set(names) <= set(alternatives.get_values_for_type(x509.DNSName))
-    except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
+    except ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound:
         return False
     return good and _is_current(certificates[0], now)
 

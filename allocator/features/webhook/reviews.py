@@ -7,7 +7,7 @@ object, and to convert objects to another version.  Any pod can send them, so th
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -39,10 +39,7 @@ class ConversionRequest(msgspec.Struct, frozen=True):
     objects: tuple[dict[str, Any], ...] = ()
 
 
-AnyRequest = TypeVar("AnyRequest", AdmissionRequest, ConversionRequest)
-
-
-class Review(msgspec.Struct, Generic[AnyRequest], frozen=True, rename="camel"):
+class Review[AnyRequest: (AdmissionRequest, ConversionRequest)](msgspec.Struct, frozen=True, rename="camel"):
     api_version: str
     kind: str
     request: AnyRequest
@@ -91,12 +88,14 @@ def encode_conversion_failure(review: Review[ConversionRequest], reason: str) ->
     return _encode(review, {"result": {"status": "Failure", "message": reason}})
 
 
-def _encode(review: Review[AnyRequest], response: Mapping[str, Any]) -> bytes:
+def _encode[AnyRequest: (AdmissionRequest, ConversionRequest)](
+    review: Review[AnyRequest], response: Mapping[str, Any]
+) -> bytes:
     body = {"uid": review.request.uid, **response}
     return msgspec.json.encode({"apiVersion": review.api_version, "kind": review.kind, "response": body})
 
 
-def _decode(
+def _decode[AnyRequest: (AdmissionRequest, ConversionRequest)](
     decoder: msgspec.json.Decoder[Review[AnyRequest]], body: bytes, kind: str, group: str
 ) -> Review[AnyRequest]:
     if len(body) > MAX_BODY:

@@ -1,6 +1,6 @@
 module crier/bench/gobgp
 
-go 1.21
+go 1.27
 
 require (
 	github.com/osrg/gobgp/v3 v3.10.0

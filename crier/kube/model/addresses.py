@@ -39,7 +39,7 @@ def parse_address(text: str) -> Address:
         if ":" not in text:
             return IPv4Address(int.from_bytes(socket.inet_pton(socket.AF_INET, text), "big"))
         address: Address = IPv6Address(int.from_bytes(socket.inet_pton(socket.AF_INET6, text), "big"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         address = ip_address(text)
     if isinstance(address, IPv6Address):
         if address.scope_id is not None:

@@ -15,7 +15,7 @@ import hashlib
 import heapq
 import re
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar, cast, get_args
+from typing import Any, Final, Literal, NamedTuple, TypeAlias, cast, get_args
 
 from crier.kube.model import annotation_values as values
 from crier.kube.model import gateways
@@ -35,10 +35,9 @@ Kind: TypeAlias = Literal[
     "IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer", "BFDProfile", "Community",
 ]  # fmt: skip
 """The kinds of objects with which users configure Crier."""
-T = TypeVar("T")
 
 
-class Name(str, Generic[T]):
+class Name[T](str):
     """For mypy, the name of a declared annotation whose value is a `T`.  It refuses to look up any other."""
 
     __slots__ = ()
@@ -66,7 +65,7 @@ BY_KIND: Final[Mapping[Kind, dict[Name[Any], Declaration]]] = {kind: {} for kind
 DECLARED: Final = BY_KIND["Service"]
 
 
-def _declare(name: str, parse: Callable[[str], T], **options: Any) -> Name[T]:
+def _declare[T](name: str, parse: Callable[[str], T], **options: Any) -> Name[T]:
     declared, typed_name = Declaration(parse, **options), cast("Name[T]", name)
     ON_ANY_KIND[name] = BY_KIND[declared.kind][typed_name] = declared
     return typed_name
@@ -260,7 +259,7 @@ def read_with_either_prefix(annotations: Annotations, name: str) -> str:
     return annotations.get(Name(OLD_PREFIX + name), "") if current is None else current
 
 
-def read_value(annotations: Annotations, name: Name[T], default: T) -> T:
+def read_value[T](annotations: Annotations, name: Name[T], default: T) -> T:
     """Return the parsed value of an annotation; `default` if it is not set, empty or invalid."""
     try:
         return cast("T", ON_ANY_KIND[name].parse(text)) if (text := annotations.get(name)) else default

@@ -4,7 +4,7 @@ Crier uses this table to suggest the right commands in its messages, to check a 
 to keep Services off a node's management ports, and to load its image (`make image`).  The facts come from the
 source of each distribution; docs/install/distributions.md has the steps for users.
 
-`hack/deliver.py` imports this module with the system's Python, so it uses only the standard library of 3.8.
+`hack/deliver.py` imports this module with the system's Python, so it uses only the standard library.
 """
 
 from __future__ import annotations

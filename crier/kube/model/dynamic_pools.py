@@ -19,7 +19,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Network
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 
@@ -30,8 +30,6 @@ from crier.kube.model.wire import Namespaced, decode_meta
 STATE_LEASE: Final = "crier-dynamic-pools"
 STATE_ANNOTATION: Final = "crier.dev/dynamic-pools"
 """The annotation of `STATE_LEASE` that contains the `DynamicState`.  The API limits it to 256 KiB."""
-
-T = TypeVar("T")
 
 
 class Grant(msgspec.Struct, frozen=True):
@@ -173,7 +171,7 @@ def encode(document: LanReport | DynamicState) -> str:
     return msgspec.json.encode(document, enc_hook=str, order="sorted").decode()
 
 
-def _decode(text: str, kind: type[T]) -> T:
+def _decode[T](text: str, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(text, type=kind, dec_hook=_decode_address)
     except (msgspec.MsgspecError, RecursionError, UnicodeError) as problem:

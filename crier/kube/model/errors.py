@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import unicodedata
 from collections.abc import Callable, Iterable
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 MAX_SHOWN: Final = 100
 """Limit for the length of a value in an error text, in characters."""
@@ -65,11 +65,7 @@ class Annotated(Named, Protocol):
     def list_annotation_errors(self) -> list[str]: ...
 
 
-Source = TypeVar("Source", bound=Annotated)
-T = TypeVar("T")
-
-
-class Parsed(NamedTuple, Generic[T]):
+class Parsed[T](NamedTuple):
     """The valid objects of one kind, sorted by name, and the errors in the others."""
 
     valid: tuple[T, ...]
@@ -83,7 +79,9 @@ def oldest_spec_first(source: Named) -> tuple[str, str]:
     return source.since or "~", source.name
 
 
-def parse_object(source: Source, parse: Callable[[Source, list[str]], T], problems: list[Problem]) -> T:
+def parse_object[Source: Annotated, T](
+    source: Source, parse: Callable[[Source, list[str]], T], problems: list[Problem]
+) -> T:
     """Parse one object, and add its errors to `problems`.  `parse` appends texts to its second argument."""
     texts = source.list_annotation_errors()
     parsed = parse(source, texts)
@@ -91,7 +89,9 @@ def parse_object(source: Source, parse: Callable[[Source, list[str]], T], proble
     return parsed
 
 
-def parse_each_object(objects: Iterable[Source], parse: Callable[[Source, list[str]], T]) -> Parsed[T]:
+def parse_each_object[Source: Annotated, T](
+    objects: Iterable[Source], parse: Callable[[Source, list[str]], T]
+) -> Parsed[T]:
     """Parse objects that do not depend on each other, and leave out those with errors."""
     problems: list[Problem] = []
     ordered = sorted(objects, key=lambda source: source.name)

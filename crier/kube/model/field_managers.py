@@ -54,7 +54,7 @@ _DECODER: Final = msgspec.json.Decoder(list[_EntryWire])
 def _decode(managed_fields: msgspec.Raw) -> list[_EntryWire]:
     try:
         return _DECODER.decode(managed_fields)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return []
 
 

@@ -99,7 +99,7 @@ def parse_history(text: str, uid: str) -> tuple[PastMove, ...]:
             PastMove.of(parse_time(at), before, after, why, cause or translate_old_text(why))
             for at, before, after, why, cause in map(msgspec.structs.astuple, moves)
         )
-    except (DecodeError, ValueError):
+    except DecodeError, ValueError:
         return ()
 
 

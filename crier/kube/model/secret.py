@@ -44,6 +44,6 @@ class Secret(Namespaced):
         for name, text in (decoded.data or {}).items():
             try:
                 values[name] = base64.b64decode(text, validate=True)
-            except (binascii.Error, ValueError):
+            except binascii.Error, ValueError:
                 raise DecodeError(f"data.{name} is not base64") from None
         return cls(namespace=meta.namespace or "", name=meta.name, type=decoded.type or "Opaque", data=values)

@@ -298,12 +298,14 @@ class Service(Namespaced):
     def decode(cls, data: bytes) -> Service:
         """Decode the JSON of a Service. Raises DecodeError if it is invalid."""
         meta, spec, status = _decode(data)
+        source_ranges = wire.decode(_RANGES, spec.load_balancer_source_ranges)
+        labels = wire.decode(_LABELS, meta.labels)
         return replace(
             _decode_bounded_fields(meta, spec, status),
             load_balancer_ip=spec.load_balancer_ip or "",
             managers=list_managers(meta.managed_fields),
             external_ips=spec.external_ips or (),
-            source_ranges=wire.decode(_RANGES, spec.load_balancer_source_ranges) or (),
+            source_ranges=source_ranges or (),
             selector=spec.selector or NO_LABELS,
             ports=tuple(
                 ServicePort(
@@ -317,7 +319,7 @@ class Service(Namespaced):
             ),
             tcp_ports=_list_tcp_ports(spec),
             is_proxy=spec.type == "LoadBalancer" and is_proxy(meta.labels, meta.annotations or {}),
-            labels=wire.decode(_LABELS, meta.labels) or NO_LABELS,
+            labels=labels or NO_LABELS,
             annotations=known_annotations.keep_declared_and_ineffective(meta.annotations) or NO_LABELS,
         )
 

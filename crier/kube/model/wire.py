@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+from types import MappingProxyType
+from typing import Any, ClassVar, Final, Self
 
 import msgspec
 
@@ -23,28 +24,7 @@ MAX_OBJECT: Final = 8 * 1024 * 1024
 longer."""
 
 
-class _NoLabels(Mapping[str, str]):
-    """An empty mapping that can be the default of a dataclass field.
-
-    Such a default must be hashable. MappingProxyType is not, before Python 3.12.
-    """
-
-    __slots__ = ()
-    __hash__ = object.__hash__
-
-    def __getitem__(self, key: str) -> str:
-        raise KeyError(key)
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(())
-
-    def __len__(self) -> int:
-        return 0
-
-
-NO_LABELS: Final[Mapping[Any, str]] = _NoLabels()
-
-T = TypeVar("T")
+NO_LABELS: Final[Mapping[Any, str]] = MappingProxyType({})
 
 
 def select_labels(labels: Mapping[str, str] | None, keys: AbstractSet[str]) -> Mapping[str, str]:
@@ -106,7 +86,7 @@ class ObjectWire(msgspec.Struct, frozen=True):
     metadata: MetaWire
 
 
-def decode(decoder: msgspec.json.Decoder[T], data: bytes | bytearray | memoryview | msgspec.Raw) -> T:
+def decode[T](decoder: msgspec.json.Decoder[T], data: bytes | bytearray | memoryview | msgspec.Raw) -> T:
     """Decode one object. Raises DecodeError if the JSON is invalid or longer than `MAX_OBJECT`."""
     size = memoryview(data).nbytes
     if size > MAX_OBJECT:
@@ -151,7 +131,7 @@ def _explain(complaint: str, data: bytes | bytearray | memoryview | msgspec.Raw)
         if whole != path:  # msgspec says only that some value of a mapping is not a string: find it
             key, value = next(pair for pair in value.items() if not isinstance(pair[1], str))
             path = f"{whole}[{_shown(key)}]"
-    except (msgspec.MsgspecError, LookupError, TypeError, RecursionError, ValueError, StopIteration):
+    except msgspec.MsgspecError, LookupError, TypeError, RecursionError, ValueError, StopIteration:
         return f"{path}: {what}"  # the value cannot be found, because the path is incomplete
     shown = _shown(value)
     return f"{path}: {what}" if "password" in shown.lower() else f"{path}: {shown}: {what}"
@@ -197,12 +177,7 @@ class Namespaced:
         return f"{self.namespace}/{self.name}"
 
 
-Meta = TypeVar("Meta", bound=MetaWire)
-Spec = TypeVar("Spec")
-Status = TypeVar("Status")
-
-
-class _EnvelopeWire(msgspec.Struct, Generic[Meta, Spec, Status], frozen=True):
+class _EnvelopeWire[Meta: MetaWire, Spec, Status](msgspec.Struct, frozen=True):
     metadata: Meta
     spec: Spec | None = None
     status: Status | None = None
@@ -212,7 +187,7 @@ class Skipped(msgspec.Struct, frozen=True):
     """Stands for a spec or a status that Crier does not use."""
 
 
-class ObjectDecoder(Generic[Meta, Spec, Status]):
+class ObjectDecoder[Meta: MetaWire, Spec, Status]:
     """Decodes the objects of one kind."""
 
     def __init__(
@@ -234,7 +209,7 @@ class ObjectDecoder(Generic[Meta, Spec, Status]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SpecObject(Namespaced, Generic[Spec]):
+class SpecObject[Spec](Namespaced):
     """Base class of objects as the API returns them, with metadata and a spec. The values can be invalid."""
 
     namespace: str

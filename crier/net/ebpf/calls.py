@@ -124,7 +124,7 @@ class Map:
         addresses = [0 if each is None else ctypes.addressof(each) for each in (key_buffer, value)]
         try:
             call(command, make_attributes("=I4xQQQ", self.fd, *addresses, flags))
-        except (FileNotFoundError, FileExistsError):
+        except FileNotFoundError, FileExistsError:
             return False
         return True
 

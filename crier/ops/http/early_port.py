@@ -37,7 +37,7 @@ def take_socket(port: int) -> socket.socket | None:
         if sock.getsockname()[1] != port:
             sock.detach()
             return None
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
     del os.environ[VARIABLE]
     return sock

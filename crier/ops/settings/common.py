@@ -35,7 +35,7 @@ def _namespace(text: str) -> str:
         return text
     try:
         namespace = SERVICE_ACCOUNT_NAMESPACE.read_text(encoding="utf-8")[:MAX_VALUE].strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         namespace = ""
     if not namespace:
         raise ValueError("not given, and the pod has no service account that names one")

@@ -28,7 +28,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
-from typing import Any, Final, NamedTuple, NoReturn, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
 from crier.ops.settings.duration import parse_seconds
 
@@ -39,9 +39,6 @@ USAGE_STATUS: Final = 2
 
 NEVER: Final = "never"
 """`Flag.needs` of a flag that is accepted for MetalLB's manifests, and ignored."""
-
-T = TypeVar("T")
-Choice = TypeVar("Choice", bound=StrEnum)
 
 
 class SettingsError(Exception):
@@ -106,7 +103,7 @@ class Flag:
 # ------------------------------------------------------------------------------- declaring a setting
 
 
-def setting(
+def setting[T](
     name: str,
     parse: Callable[[str], T],
     *other_names: str,
@@ -198,7 +195,9 @@ def choice(
     )
 
 
-def enumeration(name: str, default: Choice, *, help: str, env: str = "", needs: str = "") -> Choice:
+def enumeration[Choice: StrEnum](
+    name: str, default: Choice, *, help: str, env: str = "", needs: str = ""
+) -> Choice:
     """Declare a setting whose value is a member of the same enumeration as `default`."""
     members = type(default)
 
@@ -250,10 +249,7 @@ def path(name: str, *, help: str, env: str = "", default: str, needs: str = "") 
 # ----------------------------------------------------------------------------------- reading settings
 
 
-SettingsType = TypeVar("SettingsType")
-
-
-def parse(
+def parse[SettingsType](
     settings: type[SettingsType],
     program: str,
     argv: Sequence[str],

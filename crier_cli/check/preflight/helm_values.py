@@ -56,7 +56,7 @@ def decode_unknown_keys(secret: bytes, chart_label: str) -> tuple[str, ...]:
     encoded = wire.decode(msgspec.json.Decoder(_Secret), secret).data.get("release", b"")
     try:
         document = zlib.decompressobj(_GZIP).decompress(base64.b64decode(encoded), MAX_RELEASE)
-    except (ValueError, zlib.error):
+    except ValueError, zlib.error:
         raise DecodeError("not a Helm release") from None
     release = wire.decode(msgspec.json.Decoder(_Release), document)
     name = re.sub(r"-v?\d+\.\d+\.\d+.*", "", chart_label)

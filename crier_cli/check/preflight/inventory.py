@@ -8,7 +8,7 @@ discovers every kind that the API has, and reads only the metadata of the object
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlencode
 
 import msgspec
@@ -23,8 +23,6 @@ from crier.kube.pages import decode_page
 from crier.kube.resources import Resource
 from crier_cli.check.preflight.managers import Bundle
 from crier_cli.check.preflight.workloads import Metadata, decode_metadata
-
-T = TypeVar("T")
 
 _ONLY_METADATA: Final = {"Accept": "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"}
 _PAGE: Final = 500
@@ -101,10 +99,10 @@ async def read_inventory(api: Api, bundle: Bundle) -> Inventory:
 async def _discover(api: Api, unread: list[str]) -> dict[str, Resource]:
     """Return the kinds that an installer can delete, by `plural.group`, each in its preferred version."""
 
-    async def fetch(path: str, document_type: type[T]) -> T | None:
+    async def fetch[T](path: str, document_type: type[T]) -> T | None:
         try:
             return wire.decode(msgspec.json.Decoder(document_type), await api.fetch(path, headers={}))
-        except (ApiError, DecodeError):
+        except ApiError, DecodeError:
             unread.append(path)
             return None
 
@@ -138,6 +136,6 @@ async def _list_or_note(api: Api, resource: Resource, selector: str, unread: lis
             query["continue"] = page.next_page
     except NotFound:
         pass  # its CRD was deleted meanwhile
-    except (ApiError, DecodeError):
+    except ApiError, DecodeError:
         unread.append(resource.plural)
     return members

@@ -123,7 +123,7 @@ def _is_stock_file(text: str) -> bool:
     try:
         patterns = yaml.safe_load(text[:_MAX_EXCLUSIONS])["announcedInterfacesToExclude"]
         names = {each.removeprefix("^").removesuffix("$").removesuffix(".*") for each in patterns}
-    except (yaml.YAMLError, RecursionError, LookupError, TypeError, AttributeError, ValueError):
+    except yaml.YAMLError, RecursionError, LookupError, TypeError, AttributeError, ValueError:
         return False
     return names | {"lxc"} == EXCLUDED_INTERFACE_NAMES  # older versions lack lxc
 

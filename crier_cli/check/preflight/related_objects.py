@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -27,8 +27,6 @@ from crier.kube.resources import Resource
 from crier_cli.check.preflight.helm_values import decode_unknown_keys
 from crier_cli.check.preflight.managers import HELM_RELEASE
 from crier_cli.check.preflight.workloads import Metadata
-
-T = TypeVar("T")
 
 EXCLUDED_INTERFACES: Final = "metallb-excludel2"
 """The ConfigMap that lists the interfaces on which nothing is announced."""
@@ -184,7 +182,7 @@ class _Reader:
         self._api = api
         self.unread: list[str] = []
 
-    async def get(
+    async def get[T](
         self, kind: Resource, name: str, namespace: str | None, decode: Callable[[bytes], T]
     ) -> T | None:
         try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from allocator.config.validation import DECODERS, ConfigObjects
 from crier.inspect.objects import read_flag_value
@@ -27,8 +27,6 @@ from crier_cli.check.preflight.inventory import Inventory, read_inventory
 from crier_cli.check.preflight.managers import find_bundle, find_tool
 from crier_cli.check.preflight.related_objects import RelatedObjects, read_related_objects
 from crier_cli.check.preflight.workloads import Metadata, Workload, decode_metadata, decode_workload
-
-T = TypeVar("T")
 
 
 class ObjectKey(NamedTuple):
@@ -97,7 +95,7 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
     undecoded: dict[ObjectName, str] = {}
     documents: dict[ObjectKey, bytes] = {}
 
-    async def read(
+    async def read[T](
         resource: Resource, decode: Callable[[bytes], T], where: str | None = namespace
     ) -> tuple[T, ...]:
         """List the objects in the namespace `where`; all if that is None or the kind is cluster-scoped."""

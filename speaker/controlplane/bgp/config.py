@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -35,8 +35,6 @@ from crier.kube.model.pool import Pool
 from crier.kube.model.secret import Secret
 from crier.kube.model.selector import any_matches, parse_selectors
 from crier.policy.last_valid import PreviousVersions
-
-T = TypeVar("T")
 
 PEER = resources.BGP_PEERS.kind
 ADVERTISEMENT = resources.BGP_ADVERTISEMENTS.kind
@@ -89,7 +87,7 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
         """
         faults: list[Fault] = []
 
-        def collect_faults(kind: str, result: tuple[T, Iterable[Problem]]) -> T:
+        def collect_faults[T](kind: str, result: tuple[T, Iterable[Problem]]) -> T:
             value, problems = result
             faults.extend(Fault(kind, problem.name, str(problem)) for problem in problems)
             return value

@@ -127,7 +127,7 @@ class PeerSession:
             # Keep a router ID that was chosen automatically.  "" lets `peer_config` use the configured one.
             identifier = "" if peer.router_id is not None else self._session.config.router_id
             config = peer_config(peer, self.node, restarted=False, identifier=identifier)
-        except (OSError, UsageError):
+        except OSError, UsageError:
             return False
         if not self._session.change(config):
             return False

@@ -7,14 +7,10 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Mapping, MutableMapping
-from typing import TypeVar
 
 from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import Path
 from crier.ops.dicts import set_or_remove
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class RouteTable(dict[Prefix, Path]):
@@ -64,7 +60,7 @@ def diff_route_tables(
     return result
 
 
-def apply_changes(table: MutableMapping[K, V], changes: Mapping[K, V | None]) -> None:
+def apply_changes[K, V](table: MutableMapping[K, V], changes: Mapping[K, V | None]) -> None:
     """Set the new values in `table`, and remove the keys whose new value is None."""
     for key, value in changes.items():
         set_or_remove(table, key, value)

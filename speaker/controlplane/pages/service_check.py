@@ -89,7 +89,7 @@ async def try_connections(
     """
     try:
         current, slices = await _read_service(api, service)
-    except (ApiError, DecodeError):
+    except ApiError, DecodeError:
         return ()
     if not sends_datagrams:
         current = replace(current, ports=tuple(port for port in current.ports if port.protocol == "TCP"))
@@ -127,7 +127,7 @@ async def connect_half_open(
     if service.has_local_policy or service.has_source_ranges:
         try:
             current, slices = await _read_service(api, service.key)
-        except (ApiError, DecodeError):
+        except ApiError, DecodeError:
             return []
         destinations = {target: _list_pods_behind(target, current, slices) for target in targets}
     errors: dict[LanConnection, list[OSError | None]] = {target: [] for target in targets}

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -32,8 +32,6 @@ from crier.kube.model.states import (
 from crier.kube.model.wire import NO_LABELS
 from crier.kube.resources import SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES, Resource
 
-S = TypeVar("S", ServiceL2Status, ServiceBgpStatus)
-
 
 class PodReference(Struct, frozen=True):
     """The speaker's Pod.  If it was not found, the functions below get None, and write no owner."""
@@ -46,7 +44,7 @@ class PodReference(Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class StatusKind(Generic[S]):
+class StatusKind[S: (ServiceL2Status, ServiceBgpStatus)]:
     """The differences between ServiceL2Status and ServiceBGPStatus."""
 
     resource: Resource
@@ -85,23 +83,23 @@ class Create(Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Update(Generic[S]):
+class Update[S: (ServiceL2Status, ServiceBgpStatus)]:
     """Write the status and the owner reference of this object."""
 
     object: S
 
 
 @dataclass(frozen=True, slots=True)
-class Delete(Generic[S]):
+class Delete[S: (ServiceL2Status, ServiceBgpStatus)]:
     """Delete this object."""
 
     object: S
 
 
-Action: TypeAlias = Create | Update[S] | Delete[S]
+type Action[S: (ServiceL2Status, ServiceBgpStatus)] = Create | Update[S] | Delete[S]
 
 
-def next_action(
+def next_action[S: (ServiceL2Status, ServiceBgpStatus)](
     kind: StatusKind[S],
     details: tuple[str, ...] | None,
     existing: Iterable[S],
@@ -134,7 +132,7 @@ def next_action(
     return None if _is_current(kind, own, details, node, pod) else Update(own)
 
 
-def _is_current(
+def _is_current[S: (ServiceL2Status, ServiceBgpStatus)](
     kind: StatusKind[S], status: S, details: tuple[str, ...], node: str, pod: PodReference | None
 ) -> bool:
     """Return whether an object has the wanted status, and belongs to the speaker's present pod."""
@@ -151,7 +149,7 @@ def _can_be_updated(status: ServiceStatus, node: str) -> bool:
     return status.node in ("", node) and status.status_service_key in ("", status.service_key)
 
 
-def new_object(
+def new_object[S: (ServiceL2Status, ServiceBgpStatus)](
     kind: StatusKind[S],
     service: str,
     node: str,
@@ -175,7 +173,9 @@ def new_object(
     return {"metadata": metadata, "spec": {}}
 
 
-def status_patch(kind: StatusKind[S], service: str, node: str, details: tuple[str, ...]) -> dict[str, Any]:
+def status_patch[S: (ServiceL2Status, ServiceBgpStatus)](
+    kind: StatusKind[S], service: str, node: str, details: tuple[str, ...]
+) -> dict[str, Any]:
     """Return the merge patch that sets the object's status."""
     namespace, _, name = service.partition("/")
     names = {"node": node, "serviceName": name, "serviceNamespace": namespace}

@@ -445,7 +445,7 @@ class Layer2Driver:
     def _send(sockets: PacketSockets, frame: bytes) -> bool:
         try:
             sockets.send(frame)
-        except (Full, OSError):
+        except Full, OSError:
             return False  # the host repeats its request
         return True
 

@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Hashable
 from enum import Enum
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -26,9 +26,6 @@ but one is enough.
 """
 DEFEND_INTERVAL: Final = 10.0
 """Shortest time in seconds between two regular defences of a VIP (RFC 5227 section 1.1)."""
-
-Key = TypeVar("Key", bound=Hashable)
-"""Identifies one schedule.  The caller uses a VIP and an interface."""
 
 
 class Series(Enum):
@@ -68,8 +65,8 @@ class _Run(Struct):
         return FrameKind.NEW_VIP if self.due_at == -inf else FrameKind.ANNOUNCEMENT
 
 
-class GratuitousSchedule(Generic[Key]):
-    """The rounds of gratuitous ARP that are still to be sent."""
+class GratuitousSchedule[Key: Hashable]:
+    """The rounds of gratuitous ARP that are still to be sent.  The caller's key is a VIP and an interface."""
 
     def __init__(self, budget: FrameBudget, count_frames: Callable[[Key], int]) -> None:
         """`count_frames` returns the number of frames in a round of a key."""

@@ -10,9 +10,7 @@ import heapq
 from collections import deque
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
-from typing import Final, Generic, TypeVar
-
-Value = TypeVar("Value")
+from typing import Final
 
 LONG_AGO: Final = -float("inf")
 """The time of something in the past that has not happened: each waiting time since then is over."""
@@ -59,7 +57,7 @@ class TimerQueue:
             yield key
 
 
-class Timers(Generic[Value]):
+class Timers[Value]:
     """Keeps timers that each carry a value, the *reason*, which `pop_due` returns at the timer's end.
 
     A key, such as a VIP, has at most one timer for each class of reason.  `kinds` lists these classes.
@@ -102,7 +100,7 @@ class Timers(Generic[Value]):
                 yield key, reason
 
 
-class WorkQueue(Generic[Value]):
+class WorkQueue[Value]:
     """Keeps one value for each key, in the order in which the keys were added."""
 
     def __init__(self) -> None:

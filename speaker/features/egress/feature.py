@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import closing, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from msgspec.structs import replace
@@ -73,8 +73,6 @@ RENEW_INTERVAL: Final = 60.0
 REVIEW_INTERVAL: Final = 5.0
 """Longest time in seconds between two reviews of the problems."""
 
-T = TypeVar("T")
-
 
 class _TimedThread:
     """Runs functions in a thread, and adds up their CPU time, which other processes do not inflate."""
@@ -82,7 +80,7 @@ class _TimedThread:
     def __init__(self) -> None:
         self.cpu_time = 0.0
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         def measure() -> T:
             began_at = time.thread_time()
             try:

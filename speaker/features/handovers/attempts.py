@@ -103,6 +103,6 @@ def look_up_outcomes(flows: Collection[FlowTuple]) -> list[Attempt]:
             kind = ClientKind(str(vip), PROTOCOL_NAMES[flow.protocol], flow.destination_port, is_routed)
             pod = entry.reply.source if entry and flow.protocol == socket.IPPROTO_UDP else b""
             attempts.append(Attempt(kind, str(client), entry is not None and _has_worked(entry), pod))
-    except (OSError, BadNetlink, struct.error):  # for example without the capability NET_ADMIN
+    except OSError, BadNetlink, struct.error:  # for example without the capability NET_ADMIN
         return []
     return attempts

@@ -45,7 +45,7 @@ class IdleVips:
                     del closed[vip]
                 elif entry.status & conntrack.IPS_ASSURED:  # a test SYN completes no handshake
                     closed[vip].add(hash((entry.id, entry.original)))
-        except (OSError, BadNetlink, struct.error):  # for example without the capability NET_ADMIN
+        except OSError, BadNetlink, struct.error:  # for example without the capability NET_ADMIN
             closed = {}
         self._closed = closed
         # A closed connection that the previous scan did not have shows that a client has come in between.

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from msgspec import Struct, field
 
@@ -35,7 +35,6 @@ MAX_PING_RANGES: Final = 65536
 _NO_PINGS: Final = VipFlag(0)
 
 Network: TypeAlias = IPv4Network | IPv6Network
-Items = TypeVar("Items", dict[Any, Any], CopyOnWriteDict[Any, Any])
 
 
 class ServiceFacts(Struct):
@@ -62,7 +61,9 @@ class ServiceFacts(Struct):
         )
 
 
-def _replace_items(items: Items, outdated: Mapping[Any, Any], current: Mapping[Any, Any]) -> Items:
+def _replace_items[Items: (dict[Any, Any], CopyOnWriteDict[Any, Any])](
+    items: Items, outdated: Mapping[Any, Any], current: Mapping[Any, Any]
+) -> Items:
     if outdated == current:
         return items
     replaced = items.copy()

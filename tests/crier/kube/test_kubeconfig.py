@@ -129,7 +129,7 @@ def test_a_token_file_that_ends_with_a_newline(content: str | bytes, home: Path)
 
 def test_a_deeply_nested_file_is_refused(home: Path) -> None:
     (home / "config").write_text("[" * 200_000)
-    with pytest.raises(NoCluster, match="recursion"):
+    with pytest.raises(NoCluster, match=r"Stack overflow|recursion"):
         find_access("config")
 
 

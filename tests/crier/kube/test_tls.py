@@ -9,7 +9,6 @@ import ssl
 import threading
 from contextlib import closing, nullcontext
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from types import SimpleNamespace
 
 import pytest
 import urllib3
@@ -35,9 +34,8 @@ class Handler(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def python_3_13_and_microk8s(monkeypatch):
-    """Let urllib3 choose its strict defaults, and leave the key usage out of new certificates."""
-    monkeypatch.setattr(urllib3.util.ssl_, "sys", SimpleNamespace(version_info=(3, 13)))
+def microk8s(monkeypatch):
+    """Leave the key usage out of new certificates, which urllib3's defaults refuse."""
     assert urllib3.util.create_urllib3_context().verify_flags & ssl.VERIFY_X509_STRICT
     add = x509.CertificateBuilder.add_extension
 
@@ -75,7 +73,7 @@ def test_an_intermediate_ca(connect, tmp_path):
 
 @pytest.mark.parametrize("connect", [with_kubeconfig, in_a_pod, as_controller])
 @pytest.mark.parametrize("error", [None, "address mismatch", "local issuer"])
-def test_a_ca_without_key_usage(connect, error, tmp_path, python_3_13_and_microk8s):
+def test_a_ca_without_key_usage(connect, error, tmp_path, microk8s):
     address = "127.0.0.2" if error == "address mismatch" else "127.0.0.1"
     keys = make_keys(tmp_path, [address], datetime.datetime.now(datetime.UTC))
     if error == "local issuer":

@@ -119,7 +119,8 @@ MISTAKES = [
     (service("a", meta="labels: {a.b/c: 1}"), 4, "metadata.labels"),
     ("a: 1\nb: \x01\n", 2, "control character"),
     (b"a: 1\n# \xe4\n", 2, "UTF-8"),
-    ("[" * 5000, 1, "levels"),  # nested too deeply
+    ("[" * 500, 1, "levels"),  # nested too deeply
+    ("[" * 5000, 1, "nesting depth"),  # so deeply that libyaml refuses it first
     # The lines at which the expanded size exceeds 64 MiB, and the depth 100.
     (ALIAS_BOMB, 7, "aliases"),
     (ALIAS_CHAIN, 100, "aliases"),

@@ -177,8 +177,7 @@ STEPS = {
 def test_a_step_says_what_the_cluster_shows(state, name, patterns):
     result = explain(state, state.services[KEY])
     steps = [f"{each.state} {each.text}" for each in result.steps if each.step == name]
-    assert len(steps) == len(patterns)
-    assert all(map(fnmatchcase, steps, patterns)), steps
+    assert all(map(fnmatchcase, steps, patterns, strict=True)), steps
 
 
 def from_here(*nodes, accepted=3, **location):

@@ -87,7 +87,7 @@ def run_on_node(node: str, program: str) -> None:
         "name": "node",
         "image": IMAGE,
         "imagePullPolicy": "IfNotPresent",
-        "command": ["python3.11", "-c", program],
+        "command": ["python3", "-c", program],
         "securityContext": {"privileged": True, "runAsUser": 0},
     }
     spec = {

@@ -81,7 +81,7 @@ class Home(Stage):
             try:
                 connection.request("GET", "/")
                 return str(json.loads(connection.getresponse().read())["node"])
-            except (OSError, ValueError, http.client.HTTPException):
+            except OSError, ValueError, http.client.HTTPException:
                 return ""
             finally:
                 connection.close()

@@ -68,7 +68,7 @@ def test_the_image_is_small(image: Path) -> None:
 
 @pytest.mark.system
 def test_all_of_our_modules_load_in_the_image(image: Path) -> None:
-    done = inside(image, "/usr/bin/python3.11", "-B", "-c", LOAD, *OURS)
+    done = inside(image, "/usr/bin/python3", "-B", "-c", LOAD, *OURS)
     assert done.returncode == 0, done.stderr[-2000:]
     assert done.stdout.strip().partition("+")[0] == VERSION
 
@@ -85,7 +85,7 @@ def test_every_program_is_there(image: Path, program: str) -> None:
 @pytest.mark.system
 def test_libbpf_loads_in_the_image(image: Path) -> None:
     script = "import ctypes; print(ctypes.CDLL('libbpf.so.1').libbpf_major_version())"
-    done = inside(image, "/usr/bin/python3.11", "-B", "-c", script)
+    done = inside(image, "/usr/bin/python3", "-B", "-c", script)
     assert (done.stdout, done.stderr) == ("1\n", "")  # libbpf 1.x
 
 
@@ -100,7 +100,7 @@ def test_the_image_has_no_other_programs_and_no_setuid_or_world_writable_files(i
     lines = CONFIG["options.entry_points"]["console_scripts"].strip().splitlines()
     scripts = {line.partition("=")[0].strip() for line in lines}
     programs = {path.name for path in files(image) if path.parent.name in ("bin", "sbin")}
-    assert programs == {*scripts, "python3.11"}
+    assert programs == {*scripts, "python3", "python3.14"}
     for path in files(image):
         mode = path.lstat().st_mode
         assert not mode & (stat.S_ISUID | stat.S_ISGID), path
@@ -118,7 +118,7 @@ def test_the_main_packages_have_their_bytecode(image: Path) -> None:
     """The image is read-only at run time, so a module without bytecode would be compiled at every start."""
     for path in (image / SITE).rglob("*.py"):
         if path.relative_to(image / SITE).parts[0] in ("speaker", "allocator", "trio", "msgspec", "urllib3"):
-            assert (path.parent / "__pycache__" / f"{path.stem}.cpython-311.pyc").exists(), path
+            assert (path.parent / "__pycache__" / f"{path.stem}.cpython-314.pyc").exists(), path
 
 
 def packages(file: str) -> dict[str, str]:
@@ -182,7 +182,7 @@ def test_the_bill_of_materials_and_the_guide_name_each_changed_file(image: Path)
     changed = {path for name, path in properties if name == "crier:changed"}
     assert changed == {f"/{path}" for path in runpy.run_path(str(CHECKOUT / "hack" / "rootfs.py"))["EMPTIED"]}
     assert ("crier:removed", f"/{SITE}/kubernetes/client/models") in properties
-    assert ("crier:removed", "/usr/lib/python3.11/venv") in properties
+    assert ("crier:removed", "/usr/lib/python3.14/venv") in properties
     guide = (CHECKOUT / "docs/internals/building.md").read_text(encoding="utf-8")
     assert all(f"`{Path(path).parent.relative_to(f'/{SITE}')}`" in guide for path in changed)
 

@@ -128,7 +128,7 @@ class Peer:
                     await self._changed.wait()
         except trio.TooSlowError:
             raise PeerError(f"{self.name} has not answered {command} in {ANSWER_SECONDS:g} s") from None
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             raise PeerError(f"{self.name} is gone: {self.last_words()}") from None
         answer = self._answers.pop(asked)
         if "error" in answer:

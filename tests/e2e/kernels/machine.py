@@ -46,7 +46,7 @@ INIT: Final = """#!/busybox sh
 /busybox mount -t devtmpfs devtmpfs /dev
 for module in /modules/*.ko; do /busybox insmod $module; done
 cd /guest
-/usr/bin/python3.11 -u -m tests.e2e.kernels.guest {arguments}
+/usr/bin/python3 -u -m tests.e2e.kernels.guest {arguments}
 /busybox stty sane  # waits until the console has sent everything
 /busybox poweroff -f
 """

@@ -1,6 +1,6 @@
-"""Runs the README's commands and the release on a new, minimal Debian 12, with the commit of a release.
+"""Runs the README's commands and the release on a new, minimal Debian, with the commit of a release.
 
-`.ci/run` covers Debian 13, and the commit as it is.
+`.ci/run` covers the commit as it is.
 """
 
 import subprocess
@@ -20,8 +20,8 @@ def checkout(tmp_path: Path) -> Path:
     return copy
 
 
-def test_the_demo_and_the_tests_pass_on_debian_12(checkout: Path) -> None:
-    assert subprocess.run(["make", "test-bare", "SUITE=bookworm"], cwd=checkout, check=False).returncode == 0
+def test_the_demo_and_the_tests_pass(checkout: Path) -> None:
+    assert subprocess.run(["make", "test-bare"], cwd=checkout, check=False).returncode == 0
 
 
 def test_the_release_needs_only_what_its_workflow_installs(checkout: Path) -> None:

@@ -1,4 +1,4 @@
-"""Runs the README's commands with other versions of Python and of the libraries.  `.ci/run` covers 3.13."""
+"""Runs the README's commands with the newest Python.  `.ci/run` runs only a sample of the tests there."""
 
 import subprocess
 
@@ -8,14 +8,6 @@ from tests.docs.blocks import CHECKOUT
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(3600)]
 
-INSTALL_LOWER_BOUNDS = r".venv/bin/pip install $(sed -nE 's/^ +([[:alnum:]]+)>=/\1==/p' setup.cfg)"
 
-
-@pytest.mark.parametrize("version", ["3.12", "3.14", "newest"])
-def test_the_demo_and_the_tests_pass_on_each_python(version: str) -> None:
-    subprocess.run([CHECKOUT / "hack/with-python.sh", version, "make demo test"], check=True)
-
-
-def test_they_pass_with_the_oldest_libraries() -> None:
-    command = f"hack/setup.sh test && {INSTALL_LOWER_BOUNDS} && make demo test"
-    subprocess.run([CHECKOUT / "hack/with-python.sh", "3.11", command], check=True)
+def test_the_demo_and_the_tests_pass_on_the_newest_python() -> None:
+    subprocess.run([CHECKOUT / "hack/with-python.sh", "newest", "make demo test"], check=True)

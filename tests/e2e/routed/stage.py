@@ -353,7 +353,7 @@ class Stage:
 
         try:
             return netns.inside(self.lan.nodes[node].netns, get)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return ""
 
     def session(self, node: str, peer: str) -> dict[str, Any]:
@@ -408,7 +408,7 @@ def _request(address: str, port: int) -> str:
     try:
         connection.request("GET", "/")
         return str(json.loads(connection.getresponse().read())["node"])
-    except (OSError, http.client.HTTPException, ValueError):
+    except OSError, http.client.HTTPException, ValueError:
         return ""
     finally:
         connection.close()

@@ -1,5 +1,5 @@
 module dashcheck
 
-go 1.22
+go 1.27
 
 require github.com/grafana/grafana-foundation-sdk/go v0.0.22

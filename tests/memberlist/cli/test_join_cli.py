@@ -38,7 +38,7 @@ def host(number: int) -> str:
 
 
 @contextlib.contextmanager
-def join(*arguments: str) -> Iterator["Process"]:
+def join(*arguments: str) -> Iterator[Process]:
     process = Process(*arguments)
     try:
         yield process

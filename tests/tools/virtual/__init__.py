@@ -17,7 +17,7 @@ import random
 import ssl
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import pytest
 import trio
@@ -28,8 +28,6 @@ from crier.ops.http import selfsigned, tls
 from crier.ops.http import server as http
 from tests.tools.virtual import threads
 from tests.tools.virtual.network import Network
-
-T = TypeVar("T", bound=Callable[..., object])
 
 _FIRST: Final = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 SEEDS: Final = range(_FIRST, _FIRST + int(os.environ.get("CRIER_VIRTUAL_SEEDS", "3")))
@@ -48,7 +46,7 @@ def virtual_clock(request: pytest.FixtureRequest) -> None:
     use_virtual_clock(request, request.param)
 
 
-def with_seeds(count: int) -> Callable[[T], T]:
+def with_seeds[T](count: int) -> Callable[[T], T]:
     """Do the same as `on_virtual_clock`, but with another number of seeds."""
     seeds = pytest.mark.parametrize("virtual_clock", range(_FIRST, _FIRST + count), indirect=True)
     return lambda test: seeds(on_virtual_clock(test))

@@ -9,12 +9,10 @@ import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, cast
 
 import outcome
 import trio
-
-T = TypeVar("T")
 
 _Result: TypeAlias = "outcome.Outcome[Any]"
 _Step: TypeAlias = Callable[[], Awaitable[Any]]
@@ -47,12 +45,12 @@ class _Worker:
             del _here.worker
 
 
-def in_trio(step: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+def in_trio[T](step: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     """Block this worker thread until trio has run a coroutine function.  Return its result."""
     return cast("T", _here.worker.wait(partial(step, *arguments)))
 
 
-def from_thread(function: Callable[..., T], *arguments: Any) -> T:
+def from_thread[T](function: Callable[..., T], *arguments: Any) -> T:
     """Do the same as `trio.from_thread.run_sync`."""
 
     async def call() -> T:
@@ -62,7 +60,7 @@ def from_thread(function: Callable[..., T], *arguments: Any) -> T:
     return in_trio(call)
 
 
-async def to_thread(
+async def to_thread[T](
     function: Callable[..., T],
     *arguments: Any,
     thread_name: str | None = None,

@@ -215,7 +215,7 @@ class FrrK8sBackend:
                 async with self._writing:
                     until = await self._write()
                 failures, write_problem = 0, ""
-            except (Conflict, AlreadyExists):
+            except Conflict, AlreadyExists:
                 # The object has changed.  The watch will report it.
                 until, write_problem = trio.current_time() + 0.2, self._problem
             except (ApiError, DecodeError) as problem:

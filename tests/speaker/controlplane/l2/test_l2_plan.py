@@ -16,7 +16,6 @@ import random
 from collections.abc import Mapping
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
-from typing import TypeVar
 
 import pytest
 from hypothesis import example, given, seed, settings
@@ -43,8 +42,6 @@ from tests.speaker.controlplane.builders import (
     with_changes,
     with_labels,
 )
-
-T = TypeVar("T")
 
 NAMES = ["a", "b", "c", "d", "e"]
 LABELS = st.dictionaries(st.sampled_from(["app", "tier"]), st.sampled_from(["x", "y"]))
@@ -185,7 +182,7 @@ def check_every_node_computes_the_same_order(world: ClusterView) -> None:
 
 @given(views(), st.randoms(use_true_random=False))
 def test_the_order_of_the_objects_does_not_change_the_plan(world: ClusterView, rng: random.Random) -> None:
-    def shuffled(mapping: Mapping[str, T]) -> dict[str, T]:
+    def shuffled[T](mapping: Mapping[str, T]) -> dict[str, T]:
         items = list(mapping.items())
         rng.shuffle(items)
         return dict(items)
