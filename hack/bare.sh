@@ -21,9 +21,11 @@ trap 'rm -rf --one-file-system "$scratch"' EXIT
 root=$scratch/root
 
 echo "bare: Debian $suite with $packages"
+# A mirror may be an old snapshot. If this machine's apt accepts that, the new system does, too.
+apt-config dump Acquire::Check-Valid-Until >"$scratch/apt.conf"
 # In a mount namespace, an interrupted installation leaves nothing mounted.
 unshare --mount mmdebstrap --mode=root --variant=minbase --include="$packages" --dpkgopt=force-unsafe-io \
-    "$suite" "$root" "$(hack/debian-mirror.sh)" >"$scratch/log" 2>&1 </dev/null ||
+    --aptopt="$scratch/apt.conf" "$suite" "$root" "$(hack/debian-mirror.sh)" >"$scratch/log" 2>&1 </dev/null ||
     { tail -n 10 "$scratch/log" >&2; die "mmdebstrap failed"; }
 hack/copy-checkout.sh "$root/crier"
 

@@ -23,8 +23,7 @@ echo "image: a base image"
 base=$scratch/base
 debootstrap --variant=minbase forky "$base" "$(hack/debian-mirror.sh)" >"$scratch/log" 2>&1 || { tail -n 5 "$scratch/log" >&2; die "debootstrap failed"; }
 # Let the base image reach Debian's packages and PyPI like this machine, with its proxies and certificate authorities.
-: >"$base/etc/apt/sources.list"
-cp -r /etc/apt/sources.list* /etc/apt/apt.conf.d "$base/etc/apt/"
+cp -r /etc/apt/apt.conf.d "$base/etc/apt/"
 [ ! -e /etc/pip.conf ] || cp /etc/pip.conf "$base/etc/"
 mkdir -p "$base/usr/local/share/ca-certificates"
 [ ! -e /etc/ssl/certs/ca-certificates.crt ] || cp /etc/ssl/certs/ca-certificates.crt "$base/usr/local/share/ca-certificates/machine.crt"
