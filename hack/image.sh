@@ -21,7 +21,9 @@ image() { buildah --storage-driver vfs --root "$scratch/images" --runroot "$scra
 
 echo "image: a base image"
 base=$scratch/base
-debootstrap --variant=minbase forky "$base" "$(hack/debian-mirror.sh)" >"$scratch/log" 2>&1 || { tail -n 5 "$scratch/log" >&2; die "debootstrap failed"; }
+# Debian 12's debootstrap has no script of that name yet, and all are links to sid's.
+debootstrap --variant=minbase forky "$base" "$(hack/debian-mirror.sh)" sid >"$scratch/log" 2>&1 ||
+    { tail -n 5 "$scratch/log" >&2; die "debootstrap failed"; }
 # Let the base image reach Debian's packages and PyPI like this machine, with its proxies and certificate authorities.
 cp -r /etc/apt/apt.conf.d "$base/etc/apt/"
 [ ! -e /etc/pip.conf ] || cp /etc/pip.conf "$base/etc/"
