@@ -152,7 +152,7 @@ def test_no_mark_outlasts_the_routing_even_without_a_marked_flow(network, write,
         network.node,
         f"""table inet other {{
             chain early {{ type filter hook prerouting priority {priority}; {rule}; }}
-            chain count {{ type filter hook prerouting priority 0; {marked} counter; }}
+            chain counted {{ type filter hook prerouting priority 0; {marked} counter; }}
             chain late {{ type filter hook postrouting priority 0; {marked} counter; }}
         }}""",
     )
@@ -162,7 +162,7 @@ def test_no_mark_outlasts_the_routing_even_without_a_marked_flow(network, write,
     def count(chain):
         return int(network.run("nft", "list", "chain", "inet", "other", chain).split("packets")[1].split()[0])
 
-    wait_until(lambda: count("count"))
+    wait_until(lambda: count("counted"))
     assert count("late") == 0
 
 
