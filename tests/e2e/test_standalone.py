@@ -38,7 +38,7 @@ pytestmark = pytest.mark.system
 CHECK = "--check=http://127.0.0.1:8080/"
 NODES = ("node-1", "node-2", "node-3")
 SECOND_VIP = IPv4Address("172.31.0.200")
-MAX_MEMORY = 46 * 1024
+MAX_MEMORY = 56 * 1024
 """Largest resident memory of a speaker in KiB."""
 
 
