@@ -60,6 +60,8 @@ class Rest:
             cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
             authority = cluster.get("certificate-authority-data")
             tls = authority and ssl.create_default_context(cadata=base64.b64decode(authority).decode())
+            if tls:
+                tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # kubectl accepts such certificates, too
             return cls(cluster["server"], tls=tls or None, token=user.get("token", ""))
         except (OSError, ValueError, KeyError, IndexError, TypeError) as problem:
             raise LabError(f"kubeconfig {path}: {problem!r}") from None
