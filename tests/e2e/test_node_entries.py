@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from crier.inspect.objects import DEFAULT_METRICS_PORT
 from lab.cluster import Cluster, ClusterSettings
 from lab.faults.stage import Stage
 from lab.host import netns, run_directory
@@ -49,7 +50,7 @@ def crier(stage: Stage, words: str) -> str:
 def is_metrics_port_open() -> bool:
     """Return whether this node's speaker listens on the port at which `crier` asks it."""
     with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", 9120)) == 0
+        return probe.connect_ex(("127.0.0.1", DEFAULT_METRICS_PORT)) == 0
 
 
 async def check_served_by_node(stage: Stage, addresses: list[str]) -> None:
