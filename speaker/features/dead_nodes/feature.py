@@ -168,7 +168,8 @@ class DeadNodeAvoidance(Feature):
         if self._is_outdated or self._kernel.finished or self._plan.lingers_since < forgetting_time:
             self._is_outdated = False
             cluster.follow_all_services(is_needed=True)
-            may_redirect = any(phase.steps.gives_up for phase in self._phases.values())
+            has_dead_node = any(phase.steps.gives_up for phase in self._phases.values())
+            may_redirect = has_dead_node and self._context.settings.avoids_in_cluster
             neighbors = await trio.to_thread.run_sync(_read_neighbors) if may_redirect else {}
             plan = await trio.to_thread.run_sync(
                 make_plan, self._collect_inputs(now, forgetting_time, neighbors)

@@ -22,8 +22,9 @@ from speaker.features.dead_nodes import feature, flows, kube_proxy_view, probes
 from speaker.features.dead_nodes import kernel as kernel_module
 from speaker.features.dead_nodes.rounds import SERVER_PROMPT_DELAYS
 from speaker.features.dead_nodes.rules import LEASE_TIME
-from speaker.features.dead_nodes.timeline import LINGER_TIME, MAX_DISAGREEMENT, REBOOT_TIME, RETURN_TIME
+from speaker.features.dead_nodes.timeline import LINGER_TIME, MAX_DISAGREEMENT, REBOOT_TIME
 from speaker.features.persistence.feature import ConnectionPersistence
+from speaker.ipc.dataplane_state import RETURN_TIME
 from speaker.ipc.messages import Members, MemberStatus
 from tests.speaker.features import running_features
 from tests.speaker.features.running_features import VIP, after_each_input, read_status
