@@ -213,10 +213,8 @@ class AllocationTable:
         for risk in sorted({each.risk for each in ranges if each.risk < below}):
             if address := find_lowest(risk, lambda each: self.is_blocked(each, service)):
                 return address
-            if claims := {
-                claim: each for each in ranges if each.risk is risk and (claim := each.weakest_claim())
-            }:
-                return claims[min(claims)].address(min(claims).number)
+            if address := _find_weakest_claimed(each for each in ranges if each.risk is risk):
+                return address
             if self.reservations and (address := find_lowest(risk, self.find_host)):
                 return address
         avoided = _list_avoided(ranges, below)
@@ -478,6 +476,13 @@ class AllocationTable:
         if is_requested or (self._releasing_services and address in self._releasing_services):
             return Claim(State.REMEMBERED, is_requested, 0.0, int(address))
         return None
+
+
+def _find_weakest_claimed(ranges: Iterable[AddressRange]) -> Address | None:
+    """Return the unused address of these ranges that has the weakest claim."""
+    claims = {claim: each for each in ranges if (claim := each.weakest_claim())}
+    weakest = min(claims, default=None)
+    return claims[weakest].address(weakest.number) if weakest else None
 
 
 def _list_avoided(ranges: Iterable[AddressRange], below: Risk) -> Iterator[Address]:

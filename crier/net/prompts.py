@@ -19,6 +19,8 @@ from typing import Final
 from crier.net.conntrack import FlowTuple
 from crier.net.packets import ACK, SYN, Segment
 
+PROMPT_INTERVAL: Final = 0.6
+"""Seconds between two prompts for one end of a connection.  Linux replies to at most one in 0.5 s."""
 BURST, PAUSE = 200, 0.004
 """Number of prompts in a row, and the seconds to the next, so that they fill no queue."""
 _KIND: Final = socket.SOCK_RAW | socket.SOCK_NONBLOCK

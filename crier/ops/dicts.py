@@ -128,3 +128,11 @@ def set_or_remove[K, V](values: MutableMapping[K, V], key: K, value: V | None) -
         values.pop(key, None)
     else:
         values[key] = value
+
+
+def put_as_newest[K, V](values: dict[K, V], key: K, value: V, limit: int) -> None:
+    """Set a value and move its key to the end.  Beyond `limit` keys, drop the first one."""
+    values.pop(key, None)
+    values[key] = value
+    if len(values) > limit:
+        del values[next(iter(values))]

@@ -9,6 +9,8 @@ from typing import Final
 
 import trio
 
+from crier.ops.dicts import put_as_newest
+
 FIRST: Final = 0.1
 """Longest wait after the first failure, in seconds."""
 MAX: Final = 30.0
@@ -69,12 +71,10 @@ class RateLimit:
 
     def try_acquire(self, key: Hashable, now: float) -> bool:
         """Count an event for the key. Return False if it is not allowed now."""
-        left, counted_at = self._left.pop(key, (self._burst, now))
+        left, counted_at = self._left.get(key, (self._burst, now))
         left = min(self._burst, left + max(0.0, now - counted_at) / self._interval)
         allowed = left >= 1.0
-        self._left[key] = (left - 1.0 if allowed else left, now)
-        if len(self._left) > self._max_keys:
-            del self._left[next(iter(self._left))]
+        put_as_newest(self._left, key, (left - 1.0 if allowed else left, now), self._max_keys)
         return allowed
 
     def refund(self, key: Hashable) -> None:

@@ -2,8 +2,8 @@
 
 The preview predicts who has which address, and whether it is announced.  Each field that Crier reads is in
 `JUDGED` or in `NOT_JUDGED`, which a test checks.  Any further field of a Service's spec is not judged.
-A field is a path such as `spec.selector`, or an entry of a
-mapping such as `metadata.annotations[crier.dev/node]`.
+A field is a path such as `spec.selector`, or an entry of a mapping such as
+`metadata.annotations[crier.dev/node]`.
 """
 
 from __future__ import annotations

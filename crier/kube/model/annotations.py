@@ -131,8 +131,9 @@ GOSSIP_FAILOVER_ANNOTATION: Final = _declare(
 )
 """With "true", the living nodes lower their BGP MED when a node dies, so that routers avoid its routes."""
 DRAIN_ANNOTATION: Final = _declare("crier.dev/drain", values.parse_whole_drain, kind="Node")
-CLOSE_ANNOTATION: Final = _declare("crier.dev/close-connections", values.switch("true"), kind="Node")
 """The addresses that the node hands over; "*" for all.  Its valid entries apply even beside invalid ones."""
+CLOSE_ANNOTATION: Final = _declare("crier.dev/close-connections", values.switch("true"), kind="Node")
+"""With "true", a node that is drained of all addresses resets the connections that still need it."""
 
 # The end of the table.
 

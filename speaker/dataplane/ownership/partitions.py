@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
+from crier.ops.dicts import put_as_newest
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.ipc.connectivity import Connectivity
@@ -64,10 +65,9 @@ class NodeHistory:
 
     def note(self, name: str, now: float, *, speaker_runs: bool, interfaces: Iterable[str]) -> None:
         """Store how this speaker reaches a node from now on."""
-        earlier = self._changes.pop(name, ())
-        self._changes[name] = (*earlier[1 - MAX_CHANGES :], _Change(now, speaker_runs, tuple(interfaces)))
-        if len(self._changes) > MAX_NODES:
-            del self._changes[next(iter(self._changes))]
+        earlier = self._changes.get(name, ())
+        changes = (*earlier[1 - MAX_CHANGES :], _Change(now, speaker_runs, tuple(interfaces)))
+        put_as_newest(self._changes, name, changes, MAX_NODES)
 
     def find_last_outage(self, name: str, interfaces: Interfaces) -> Outage:
         """Return the last period in which a node was missing on these interfaces."""

@@ -29,6 +29,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from crier.ops.dicts import put_as_newest
 from memberlist import Node
 from speaker.dataplane.l2.carrier import SETTLE_TIME
 from speaker.dataplane.ownership.partitions import MAX_NODES
@@ -122,21 +123,20 @@ class Pauses:
         if member is None or Peer.of(member).has_announced_stop:
             return
         is_connected = self._connected_since < NEVER
-        recent = tuple(at for at in self._began_at.pop(name, ()) if now < at + PAUSE_MEMORY)
-        self._began_at[name] = (*recent, now)[-MAX_PAUSES:] if is_connected else recent
+        recent = tuple(at for at in self._began_at.get(name, ()) if now < at + PAUSE_MEMORY)
+        began_at = (*recent, now)[-MAX_PAUSES:] if is_connected else recent
+        put_as_newest(self._began_at, name, began_at, MAX_NODES)
         if self._keeps_connections(name):
             start_id = _read_start_id(before.members.get(name) or member)
-            self._pauses[name] = Pause(
+            pause = Pause(
                 now,
                 start_id,
                 _list_failed(name, before),
                 had_own_outage=not is_connected,
                 keeps_failing=len(recent) >= MAX_PAUSES,
             )
+            put_as_newest(self._pauses, name, pause, MAX_NODES)
             self._timers.set(name, now)
-        for by_node in (self._pauses, self._began_at):
-            if len(by_node) > MAX_NODES:
-                del by_node[next(iter(by_node))]
 
     def _keeps_connections(self, name: str) -> bool:
         return not self._wait.select_without_persistence({name})

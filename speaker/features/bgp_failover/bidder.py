@@ -26,6 +26,7 @@ import math
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from crier.ops.dicts import put_as_newest
 from crier.ops.hold_down import FlappingNodes
 from speaker.features.bgp_failover.participants import NO_PEERS, PeerNames, Speaker, State, hash_names
 from speaker.ipc.connectivity import LARGE, Connectivity, Side
@@ -216,10 +217,7 @@ class Bidder:
     def _remember(self, peers: PeerNames) -> int:
         """Return the hash of a set of BGPPeers, and recognize it in the bids from now on."""
         peers_hash = hash_names(peers)
-        self._peer_sets.pop(peers_hash, None)
-        self._peer_sets[peers_hash] = peers
-        if len(self._peer_sets) > MAX_PEER_SETS:
-            del self._peer_sets[next(iter(self._peer_sets))]
+        put_as_newest(self._peer_sets, peers_hash, peers, MAX_PEER_SETS)
         return peers_hash
 
     # ------------------------------------------------------------------------------------------- the rules

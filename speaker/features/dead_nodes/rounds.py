@@ -11,11 +11,11 @@ from math import inf
 from typing import Final
 
 from crier.net.conntrack import FlowTuple
+from crier.net.prompts import PROMPT_INTERVAL
 from speaker.features.dead_nodes.plan import Detour, Plan
 
-MAX_PROMPTS, PROMPT_INTERVAL = 2, 0.6
-"""How often a client is prompted, because a packet can be lost, and the seconds in between.
-Linux replies to at most one prompt in 0.5 s."""
+MAX_PROMPTS: Final = 2
+"""How often a client is prompted, because a packet can be lost."""
 SERVER_PROMPT_DELAYS: Final = (0.0, 1.0, 11.0)
 """Seconds from the end of a node's detour to the prompts for its pods.  A conntrack entry that has seen the
 reset may be in their way for 10 s."""

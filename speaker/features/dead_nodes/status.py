@@ -10,9 +10,8 @@ def choose_rules(plan: Plan, *, knows_kube_proxy: bool, is_kube_proxy_ahead: boo
     if not knows_kube_proxy:
         return Plan(), "no kube-proxy shows its configuration on this node" if plan.detours else ""
     if plan.detours and is_kube_proxy_ahead:
-        return Plan(
-            watched=plan.watched
-        ), "kube-proxy knows changes that this speaker cannot read from the API"
+        problem = "kube-proxy knows changes that this speaker cannot read from the API"
+        return Plan(watched=plan.watched), problem
     return plan, ""
 
 

@@ -21,6 +21,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from crier.kube.model.node import Node
+from speaker.ipc.dataplane_state import RETURN_TIME
 from speaker.ipc.messages import MemberStatus
 
 PROBE_INTERVAL: Final = 1.0
@@ -28,8 +29,6 @@ MIN_SILENCE: Final = 1.5 * PROBE_INTERVAL
 """Seconds of the shortest silence that counts, whatever the settings say.  It takes two lost probes."""
 MAX_PROBE_GAP: Final = 3 * PROBE_INTERVAL
 """Seconds that count as silence after one probe.  On a busy node, the next one may be that late."""
-RETURN_TIME: Final = 2.0
-"""Seconds after a node's return within which gossip shows whether its speaker is a new one."""
 REBOOT_TIME: Final = 60.0
 """Longest time in seconds for which a node's former pods are avoided after it has rebooted."""
 LINGER_TIME: Final = 10.0

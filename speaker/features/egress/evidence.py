@@ -28,6 +28,7 @@ from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address, Network
 from crier.net.packets import SYN
+from crier.ops.dicts import put_as_newest
 from speaker.features.egress.doubtful_networks import DoubtfulNetwork
 from speaker.features.egress.flows import Flow
 from speaker.features.egress.sample import (
@@ -142,12 +143,10 @@ class _History:
         self.traffic.pop(destination, None)
         # DROPPED and NOT_FORWARDED say more than UNREPLIED.  A server's retransmissions are far apart, so a
         # new flow often looks UNREPLIED only because none was seen yet.  Keep the older finding then.
-        known = self.failures.pop(destination, failure)
+        known = self.failures.get(destination, failure)
         shows_less = failure.loss is Loss.UNREPLIED and known.loss is not Loss.UNREPLIED
         keeps_known = shows_less and failure.since < known.since + WATCH_TIME
-        self.failures[destination] = known if keeps_known else failure
-        if len(self.failures) > MAX_DESTINATIONS:
-            del self.failures[next(iter(self.failures))]
+        put_as_newest(self.failures, destination, known if keeps_known else failure, MAX_DESTINATIONS)
 
     def forget_before(self, oldest: float) -> None:
         self.replies = {each: at for each, at in self.replies.items() if at >= oldest}

@@ -14,16 +14,16 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
+from crier.ops.dicts import put_as_newest
 from speaker.features.waiting_clients import lists
 from speaker.features.waiting_clients.lists import MAX_CONNECTIONS, Clients, Request, Update, VipPort
+from speaker.ipc.dataplane_state import RETURN_TIME
 from speaker.ipc.messages import MemberStatus
 
 PROMPT_DELAYS: Final = (0.3, 0.9, 1.5, 4.0, 10.0, 30.0, 60.0, 100.0)
 """Seconds from the decision to each round of prompts.  The node that gets the replies may decide a little
 later, Linux replies to one prompt in 0.5 s, and a BGP router may send the replies to the dead node for 90 s.
 """
-RETURN_TIME: Final = 2.0
-"""Seconds after a node's return within which gossip shows whether its speaker is a new one."""
 MAX_NODES: Final = 8
 """Limit for the nodes whose lists are kept.  Usually they are two."""
 
@@ -70,7 +70,9 @@ class Backups:
         if update.is_complete:
             self._copies.pop(update.sender, None)
             if update.clients:
-                _put(self._copies, update.sender, _Copy(member.start_id, dict(update.clients)))
+                put_as_newest(
+                    self._copies, update.sender, _Copy(member.start_id, dict(update.clients)), MAX_NODES
+                )
             return True
         copy = self._copies.get(update.sender)
         if copy is None or lists.count(copy.clients.items()) > 2 * MAX_CONNECTIONS:
@@ -101,7 +103,7 @@ class Backups:
         """Give up the nodes that have been silent for too long, and forget those that had only paused."""
         for name in [name for name, copy in self._copies.items() if now >= copy.silent_since + self._wait]:
             copy = self._copies.pop(name)
-            _put(self._jobs, name, _Job(copy.start_id, copy.clients))
+            put_as_newest(self._jobs, name, _Job(copy.start_id, copy.clients), MAX_NODES)
         self._jobs = {
             name: job
             for name, job in self._jobs.items()
@@ -142,14 +144,6 @@ class Backups:
             else:
                 times += [each[0] for each in job.prompts_at.values() if each]
         return min(times, default=inf)
-
-
-def _put[T](by_node: dict[str, T], node: str, value: T) -> None:
-    """Store a node's value as the newest, and drop the oldest beyond `MAX_NODES`."""
-    by_node.pop(node, None)
-    by_node[node] = value
-    if len(by_node) > MAX_NODES:
-        del by_node[next(iter(by_node))]
 
 
 def _is_silent(member: MemberStatus) -> bool:

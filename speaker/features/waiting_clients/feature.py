@@ -32,9 +32,8 @@ SCAN_INTERVAL: Final = 2.5
 QUIET_SCAN_INTERVAL: Final = 30.0
 """The same while the BPF program counts no new flow."""
 FINISHING_TIME: Final = 0.4
-"""Seconds that running requests get before this node ends its connections."""
-PROMPT_INTERVAL: Final = 0.6
-"""Seconds between the two prompts for each end then.  All this must fit into the speaker's stop."""
+"""Seconds that running requests get before this node ends its connections.  With the prompts that follow,
+this must fit into the speaker's stop."""
 SERVER_PROMPT_PAUSES: Final = (0.5, 1.0, 3.0)
 """Seconds before each prompt for the servers after this node's return, while its peers test their paths."""
 
@@ -105,7 +104,7 @@ class WaitingClients(Feature):
         log.info("ending_connections", connections=count)
         await trio.to_thread.run_sync(closing.forget, connections, self._persistence.tables)
         await trio.to_thread.run_sync(closing.prompt_both_ends, connections)
-        await trio.sleep(PROMPT_INTERVAL)
+        await trio.sleep(prompts.PROMPT_INTERVAL)
         await trio.to_thread.run_sync(closing.prompt_both_ends, connections)
 
     def _send(self, messages: Iterable[tuple[str, lists.Message]]) -> None:

@@ -12,7 +12,6 @@ from ipaddress import ip_address
 import pytest
 
 from allocator.addresses.former import ANNOTATION
-from allocator.addresses.reservations import GRACE_PERIOD
 from allocator.addresses.reservations import GRACE_PERIOD as GRACE
 from crier.kube.model.service import ServicePort
 from tests.allocator.addresses.small_pools import HOURS, SHARED, hosts, lan, restart
@@ -78,7 +77,7 @@ def test_an_automatic_choice_takes_free_then_former_then_requested_addresses_bef
     refused = service("refused", "dual", load_balancer_ip="192.0.2.1")  # it lacks an IPv6 address
     had = service("retyped", "v4", "192.0.2.2"), service("gone", "v4", "192.0.2.3")
     cluster = simulate([lan(1, 4), lan(5, 5, "later")], refused, *had).settle()
-    cluster.change("retyped", type="ClusterIP").wait(HOURS).delete("gone").wait(GRACE_PERIOD)
+    cluster.change("retyped", type="ClusterIP").wait(HOURS).delete("gone").wait(GRACE)
     for name in "abcde":
         cluster.put(service(name)).settle()
     assert hosts(cluster) == {"a": 4, "b": 2, "c": 3, "d": 1, "e": 5}
@@ -177,7 +176,7 @@ def test_a_waiting_service_gets_the_address_of_a_deleted_one_after_the_grace_per
     dns = service("dns", annotations=SHARED, ports=(ServicePort("UDP", 53),))
     cluster = simulate([lan(1, 1)], web, *[dns] * ("annotations" in fields)).settle()
     cluster.put(service("waits", **fields)).settle().delete("web").wait(1)
-    (restart(cluster) if restarts else cluster).wait(GRACE_PERIOD - 2)
+    (restart(cluster) if restarts else cluster).wait(GRACE - 2)
     assert "waits" not in hosts(cluster)
     cluster.put(*[web] * returns).wait(1)
     assert hosts(cluster).keys() - {"dns"} == {"web" if returns else "waits"}

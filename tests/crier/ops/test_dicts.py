@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from crier.ops.dicts import CommonKeys, CopyOnWriteDict, find_changed_keys, set_or_remove
+from crier.ops.dicts import CommonKeys, CopyOnWriteDict, find_changed_keys, put_as_newest, set_or_remove
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -53,3 +53,10 @@ def test_one_change_visits_few_of_the_keys():
     after[Key(5)] = 1
     assert find_changed_keys(before, after) == {5}
     assert len(hashed) < 500
+
+
+def test_beyond_the_limit_the_key_that_was_put_first_goes():
+    values = {}
+    for number, key in enumerate("abac"):
+        put_as_newest(values, key, number, limit=2)
+    assert list(values.items()) == [("a", 2), ("c", 3)]

@@ -13,11 +13,11 @@ from speaker.features.dead_nodes.timeline import (
     MAX_DISAGREEMENT,
     MAX_LINGER_TIME,
     REBOOT_TIME,
-    RETURN_TIME,
     Phase,
     Timeline,
     find_forgetting_time,
 )
+from speaker.ipc.dataplane_state import RETURN_TIME
 from speaker.ipc.messages import MemberStatus
 
 SUSPECT, SILENT, DEAD, RETURNED = Phase

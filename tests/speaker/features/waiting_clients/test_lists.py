@@ -9,9 +9,10 @@ import pytest
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.layout import FlowKey
 from speaker.features.waiting_clients import lists
-from speaker.features.waiting_clients.backups import PROMPT_DELAYS, RETURN_TIME, Backups
+from speaker.features.waiting_clients.backups import PROMPT_DELAYS, Backups
 from speaker.features.waiting_clients.lists import BadList, Request, Update, VipPort
 from speaker.features.waiting_clients.sharing import Sharing
+from speaker.ipc.dataplane_state import RETURN_TIME
 from speaker.ipc.messages import MAX_RELAYED, MemberStatus
 
 VIP = VipPort(bytes([192, 0, 2, 1]), 5432)
