@@ -99,6 +99,7 @@ class Term:
             leader=elector.candidate.holder if elector else self._settings.pod_name,
             refusals=list_refusals(controller),
             waiting_for=tuple(rivals),
+            applied_versions=controller.applied_versions.read(),
         )
         document = self._features.add_status(document) if self._features else document
         return Response.json(replace(document, failures=controller.failures.current))

@@ -83,6 +83,8 @@ class Mirror[T]:
         """The reason why the last list or watch has failed."""
         self.resource_version = ""
         """The version from which the next watch starts. If "", the objects must be listed again."""
+        self.received_version = 0
+        """The resourceVersion up to which all changes were reported, or can wait; 0 if it is unknown."""
         self.generation = 0
         """Number of calls of `read_again`.  A list or watch that began before the last call has decoded too
         little of each object, and its results are dropped.
@@ -383,6 +385,7 @@ class _Watcher[T]:
             self._mirror.restores += 1
             different = True
         self._mirror.resource_version, self._newest_version = version, version_number(version)
+        self._mirror.received_version = self._newest_version
         self.made_progress = self._mirror.synced = True
         # Report the first complete list even if nothing differs, because callers wait for it.
         first, self._mirror.is_complete = not self._mirror.is_complete, True
@@ -434,7 +437,9 @@ class _Watcher[T]:
                 received_at, self._mirror.heard_at = monotonic(), unix_time()
                 changes, version, error = self._decoder.decode_events(lines)
                 # This thread waits until the changes are applied. So it does not read too many events.
-                if (changes or version) and not self._mirror.defer(changes):
+                if self._mirror.defer(changes):
+                    self._mirror.received_version = version_number(version)
+                elif changes or version:
                     trio.from_thread.run_sync(
                         self._received, handle, generation, changes, version, received_at
                     )
@@ -468,6 +473,7 @@ class _Watcher[T]:
         different = self._apply(changes, received_at)
         if version:
             self._mirror.resource_version, self._newest_version = version, version_number(version)
+            self._mirror.received_version = self._newest_version
         if different:
             self._changed()
 

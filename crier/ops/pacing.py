@@ -93,6 +93,10 @@ class Wakeup:
     def set(self) -> None:
         self._event.set()
 
+    @property
+    def is_set(self) -> bool:
+        return self._event.is_set()
+
     async def wait(self, until: float = math.inf) -> None:
         """Wait for a call of `set`, at most until the trio time `until`.
 

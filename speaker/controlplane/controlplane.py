@@ -21,6 +21,7 @@ from typing import Final
 
 import trio
 
+from crier.kube.applied_versions import AppliedVersions
 from crier.kube.client import Api
 from crier.kube.events import Recorder
 from crier.kube.model.node import list_addresses
@@ -103,6 +104,7 @@ class ControlPlane:
         self.reboot_check = RebootCheck()
         self.dataplane = dataplane = DataPlaneState(hello)
         self.watches = watches = Watches(settings)
+        self._applied_versions = AppliedVersions(watches.list_plan_inputs(), self._plan_due)
         self.metrics = self._make_metrics()
         self.bgp = bgp = BgpController(
             settings,
@@ -166,7 +168,15 @@ class ControlPlane:
         )
         self.features = FeatureSet(context, self._failures)
         self.metrics.registry.list_optional = self.features.list_metrics
-        self.documents = Documents(context, watches, bgp, planner, self.features, self._kube_proxy)
+        self.documents = Documents(
+            context,
+            watches,
+            bgp,
+            planner,
+            self.features,
+            self._kube_proxy,
+            applied_versions=self._applied_versions,
+        )
         probes = Probes(
             settings.gossip_key_file, dataplane, watches, planner.config, bgp, lambda: planner.plan
         )
@@ -249,8 +259,9 @@ class ControlPlane:
             await self._plan_due.wait(
                 min(self.planner.next_deadline, trio.current_time() + self._failures.retry_interval)
             )
-            await trio.sleep(PLAN_DELAY)
-            await self._plan_once()
+            with self._applied_versions.applying():
+                await trio.sleep(PLAN_DELAY)
+                await self._plan_once()
 
     async def _plan_once(self) -> None:
         if self.bgp.needs_own_addresses:

@@ -29,6 +29,7 @@ from crier.inspect.speaker_documents import (
     SpeakerDocument,
     WhyDocument,
 )
+from crier.kube.applied_versions import AppliedVersions
 from crier.kube.model.node import list_addresses
 from crier.ops.clock import unix_time
 from crier.ops.http.server import Handler, Queried, Response
@@ -58,10 +59,13 @@ class Documents:
         planner: Planner,
         features: FeatureSet,
         kube_proxy: KubeProxyWatch,
+        *,
+        applied_versions: AppliedVersions,
     ) -> None:
         self._settings, self._api, self._dataplane = context.settings, context.api, context.dataplane
         self._watches, self._bgp, self._send = watches, bgp, context.send
         self._planner, self._features, self._kube_proxy = planner, features, kube_proxy
+        self._applied_versions = applied_versions
         self.pings = PingRequests(context.send)
         self._started_at = trio.current_time()
 
@@ -98,7 +102,9 @@ class Documents:
             self._dataplane.hello.node,
             __version__,
             dataplane=http_documents.describe_dataplane(self._dataplane, os.getppid()),
-            controlplane=ControlPlaneStatus(os.getpid(), uptime, self._watches.synced),
+            controlplane=ControlPlaneStatus(
+                os.getpid(), uptime, self._watches.synced, self._applied_versions.read()
+            ),
             bgp=tuple(self._bgp.sessions),
             mistakes=tuple(mistakes),
             kube_proxy=self._kube_proxy.status,

@@ -47,7 +47,7 @@ from tests.speaker.controlplane.lab import (
 )
 from tests.tools.places import free_port
 from tests.tools.virtual import on_virtual_clock
-from tests.tools.waiting import PATIENCE, until
+from tests.tools.waiting import PATIENCE, eventually, until
 
 # ----------------------------------------------------------------------------------- desired state
 
@@ -460,6 +460,20 @@ async def test_labels_count_as_soon_as_an_advertisement_selects_them() -> None:
             await speaker.wait_for_vips("10.20.30.2")
             for state in speaker.dataplane.desired_states[begun:]:
                 assert "10.20.30.2" in [vip.address for vip in state.vips]
+
+
+async def test_the_status_document_has_a_version_only_when_the_plan_has_it(cluster: Cluster) -> None:
+    async with announcing(cluster) as speaker:
+        await cluster.make_service("db", "10.20.30.3")
+        for kind, name in ((resources.SERVICES, "db"), (resources.ENDPOINT_SLICES, "db-1")):
+            metadata = json.loads(await cluster.api.get(kind, name, namespace="default"))["metadata"]
+            async for attempt in eventually():
+                with attempt:
+                    applied = json.loads((await speaker.fetch("/status"))[1])["controlplane"][
+                        "applied_versions"
+                    ]
+                    assert applied[kind.plural] >= int(metadata["resourceVersion"])
+        assert "10.20.30.3" in [vip.address for vip in speaker.program.planner.plan.grouped.vips]
 
 
 async def test_the_status_document_lists_the_members_and_the_vips(cluster: Cluster) -> None:
