@@ -248,7 +248,7 @@ def measure_column(system: str, names: Sequence[str]) -> Iterator[str]:
                 continue
             if name != names[0]:
                 cluster.restart_speakers()
-            cluster.wait_for_speakers(has_persistence=True)
+            trio.run(cluster.ready)
             with ExitStack() as undo:
                 cell = Trial(cluster, name, undo).measure()
             say(f"{SYSTEMS[system]}, {ROWS[name].title}: {cell}")

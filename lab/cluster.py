@@ -13,6 +13,7 @@ import json
 import os
 import selectors
 import signal
+import socket
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -23,8 +24,9 @@ from typing import Any, Final
 
 import trio
 
+from crier.inspect.objects import DEFAULT_METRICS_PORT
 from crier.kube.model.lease import CONTROLLER_LEASE
-from lab import lan, router
+from lab import lan, readiness, router
 from lab.errors import LabError
 from lab.host import netns
 from lab.host.process import LabProcess, Processes, entry_point
@@ -54,6 +56,7 @@ HOST_SETTINGS: Final = Path("/etc/metallb")
 lab's speakers must not read them."""
 START_TIMEOUT: Final = 60.0
 STATUS_TIMEOUT: Final = 1.0
+READY_INTERVAL: Final = 0.2
 MAX_STATUS: Final = 4 * 1024 * 1024
 STOP_TIMEOUT: Final = 15.0
 CONTROLLER_FLAGS: Final = ("--leader-elect", "--webhook-mode=disabled")
@@ -557,9 +560,49 @@ class Cluster:
             return None
         return await trio.to_thread.run_sync(_fetch_status, self.lan.nodes[node].netns)
 
+    async def ready(self, *, has_persistence: bool | None = True) -> dict[str, str]:
+        """Wait until the running programs are ready, and return the node that answers for each layer 2 VIP.
+
+        lab/readiness.py says what that means.  Call it after the start, after a restart, and after a change
+        of an object.  No node may be cut off or frozen.  Raises LabError with what is still missing.
+
+        `has_persistence`: False if speakers with `--keep-connections` cannot have it in this network;
+        None if that does not matter.
+        """
+        await self.addresses()
+        if not self.runs_crier:
+            return {}  # MetalLB's programs have no status
+        deadline = time.monotonic() + START_TIMEOUT
+        while True:
+            is_last = time.monotonic() > deadline  # the machine can pause during an attempt
+            state = await trio.to_thread.run_sync(self._read_state)
+            problem = next(readiness.find_problems(state, has_persistence=has_persistence), None)
+            if problem is None:
+                return state.answering_nodes
+            if is_last:
+                raise LabError(f"the cluster is not ready after {START_TIMEOUT:g} s: {problem}")
+            await trio.sleep(READY_INTERVAL)
+
+    def _read_state(self) -> readiness.ClusterState:
+        versions = readiness.fetch_newest_versions(self.kubelet.api)  # first, so that no status is older
+        running = {name for name, process in self.processes.all.items() if process.running}
+        hosts = [host for host in self.lan.nodes.values() if f"speaker-{host.name}" in running]
+        controllers = [self.lan.control_plane] if "controller" in running else []
+        backends = (self.processes.all[name] for name in running if name.startswith("backend-"))
+        return readiness.ClusterState(
+            versions,
+            speakers={host.name: _fetch_status(host.netns) for host in hosts},
+            controllers=[_fetch_status(host.netns) for host in controllers],
+            closed_ports=[
+                *(f"the metrics port of {host.name}" for host in hosts if not _has_metrics_port(host.netns)),
+                *(f"the ports of {each.name}" for each in backends if not each.has_logged("serving")),
+            ],
+            metrics={host.name: fetch_page(host.netns, "/metrics").decode() for host in hosts},
+        )
+
     async def metrics(self, node: str) -> str:
         """Return the page `/metrics` of a node's speaker; "" if it does not respond."""
-        return (await trio.to_thread.run_sync(_fetch_page, self.lan.nodes[node].netns, "/metrics")).decode()
+        return (await trio.to_thread.run_sync(fetch_page, self.lan.nodes[node].netns, "/metrics")).decode()
 
     async def _wait_for_line(self, process: LabProcess, line: str) -> None:
         """Wait until a process prints a line.  Raises LabError with its last lines if it ends before."""
@@ -599,8 +642,8 @@ def hiding(directory: Path) -> list[str]:
     return ["unshare", "--mount", "--propagation", "private", "sh", "-c", hide, "sh", str(directory)]
 
 
-def _fetch_page(namespace: str, path: str) -> bytes:
-    """Return a page of a node's speaker; b"" if it is starting, has ended, or is stopped."""
+def fetch_page(namespace: str, path: str) -> bytes:
+    """Return a page of a host's speaker or controller; b"" if it is starting, has ended, or is stopped."""
 
     def fetch() -> bytes:
         connection = http.client.HTTPConnection("127.0.0.1", STATUS_PORT, timeout=STATUS_TIMEOUT)
@@ -619,10 +662,17 @@ def _fetch_page(namespace: str, path: str) -> bytes:
 
 def _fetch_status(namespace: str) -> dict[str, Any] | None:
     try:
-        document = json.loads(_fetch_page(namespace, "/status"))
+        document = json.loads(fetch_page(namespace, "/status"))
     except ValueError:
         return None
     return document if isinstance(document, dict) else None
+
+
+def _has_metrics_port(namespace: str) -> bool:
+    """Return whether a speaker listens on the port at which `crier` and Prometheus ask it."""
+    with netns.open_socket(namespace, socket.AF_INET, socket.SOCK_STREAM, 0) as probe:
+        probe.settimeout(STATUS_TIMEOUT)
+        return probe.connect_ex(("127.0.0.1", DEFAULT_METRICS_PORT)) == 0
 
 
 def _read_line(descriptor: int, timeout: float) -> bytes:

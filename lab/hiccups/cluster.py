@@ -78,13 +78,10 @@ class HiccupCluster(Cluster):
         wait_for("ready pods", self._are_pods_ready)
         speakers.restart(self)
 
-    def wait_for_speakers(self, *, has_persistence: bool) -> None:
-        speakers.wait_until_ready(self, has_persistence=has_persistence)
-
     def settle(self, *, has_persistence: bool) -> None:
         """Wait until all Services work through the victim; with BGP, through all nodes."""
         wait_for("ready pods", self._are_pods_ready)
-        self.wait_for_speakers(has_persistence=has_persistence)
+        speakers.wait_until_ready(self, has_persistence=has_persistence)
         if (router := self.router) is None:
             wait_for(f"all VIPs on {VICTIM}", self._gather_vips)
         else:

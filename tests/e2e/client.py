@@ -6,7 +6,6 @@ import re
 import socket
 from contextlib import ExitStack, asynccontextmanager
 
-from crier.election.ranking import Reason
 from lab.cluster import Cluster, ClusterSettings
 from lab.host import netns, run_directory
 from lab.services import LabService, ServicePort
@@ -56,18 +55,11 @@ class Client:
         self.receive()
 
     async def settle(self, *, without=""):
-        """Wait until all nodes ask each other, and one answers for all VIPs for good.  Return it."""
+        """Wait until the cluster is ready, and one node answers for all VIPs.  Return it; "" with BGP."""
         async for attempt in eventually():
             with attempt:
-                owners = []
-                for name in self.cluster.lan.nodes:
-                    status = await self.cluster.status(name)
-                    assert status and status["joined"]  # noqa: PT018
-                    owners += [name for vip in status["vips"] if vip["answering"]]
-                    assert [member["keeps"] for member in status["members"]] == [True] * 3
-                    assert status["keeping"]["problem"] == ""
-                    assert Reason.TEMPORARY not in [vip["reason"] for vip in status["vips"]]
-                assert self.cluster.router or (len(set(owners)), len(owners)) == (1, len(self.vips))
+                owners = list((await self.cluster.ready()).values())
+                assert self.cluster.router or owners == owners[:1] * len(self.vips) != []
                 assert without not in owners
         return owners[0] if owners else ""
 

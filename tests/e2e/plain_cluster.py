@@ -29,6 +29,7 @@ async def open_cluster(
     cluster = kind(run, ClusterSettings(nodes, parse_services("web"), serving_tests=serving_tests))
     try:
         await cluster.start(lambda _: None)
+        await cluster.ready()
         yield cluster
     finally:
         remove_cluster(cluster)

@@ -39,18 +39,10 @@ async def settle(client: Client, *, without: str = "") -> str:
     cluster = client.cluster
     async for attempt in eventually():
         with attempt:
-            owners = []
+            owner = await client.settle(without=without)
             for name in cluster.lan.nodes:
-                status = await cluster.status(name)
-                assert status is not None
-                assert status["joined"]
-                assert len(status["members"]) == len(cluster.lan.nodes)
-                assert status["keeping"]["problem"] == ""  # connection persistence works
                 assert list_owners_of_programs(cluster, name) == ["speaker", "plugin"]
-                owners += [name for vip in status["vips"] if vip["answering"]]
-            assert (len(set(owners)), len(owners)) == (1, len(client.vips))
-            assert without not in owners
-    return owners[0]
+    return owner
 
 
 async def connect(client: Client) -> str:

@@ -24,16 +24,13 @@ async def restart(lab: Lab, node: str, port: int) -> None:
 
 async def until_joined(lab: Lab, node: str, port: int) -> None:
     """Wait until all speakers reach each other, and this node's speaker on this port."""
-    nodes = lab.cluster.lan.nodes
     async for attempt in eventually():
         with attempt:
-            for name in nodes:
+            await lab.cluster.ready()
+            for name in lab.cluster.lan.nodes:
                 status = await lab.cluster.status(name)
                 assert status
-                assert status["joined"]
-                ports = {each["name"]: each["port"] for each in status["members"] if each["reachable"]}
-                assert ports.keys() == nodes.keys()
-                assert ports[node] == port
+                assert [each["port"] for each in status["members"] if each["name"] == node] == [port]
 
 
 async def until_blocked(lab: Lab, node: str, protocol: str) -> None:

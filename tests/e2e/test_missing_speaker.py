@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-import trio
 
 from lab.node.kubelet import SYSTEM, speaker_pod
 from lab.services import NAMESPACE
@@ -34,8 +33,8 @@ async def test_a_vip_leaves_a_tainted_node_without_a_speaker_and_returns_with_th
         first = placed_on()
 
         api.merge(f"/api/v1/nodes/{first}", {"spec": {"taints": [BLOCK]}})
-        await trio.sleep(1.0)
-        assert owners() == {first}, "the speaker runs on"
+        answering = await cluster.ready()
+        assert owners() == {*answering.values()} == {first}, "the speaker runs on"
         api.delete(f"/api/v1/namespaces/{SYSTEM}/pods/{speaker_pod(first)}")
         await cluster.stop_speaker(first)
         await until(lambda: len(owners() - {"", first}) == 1)

@@ -36,7 +36,8 @@ async def test_a_vip_leaves_only_a_cordoned_node_and_a_terminating_pod_and_reset
         with closing(web.connect()) as connection:
             server = find_server(connection)
             web.set_pods(web.third)
-            await trio.sleep(3 * REVIEW_INTERVAL)  # the owner sees that all pods are elsewhere
+            await web.cluster.ready()
+            await trio.sleep(2 * REVIEW_INTERVAL)  # the owner reviews its VIP, and must not give it away
             assert web.read_annotation(NODE_ANNOTATION) == web.first
             web.cordon(web.first)
             await until(lambda: web.find_owner() == web.third)
@@ -56,7 +57,8 @@ async def test_a_vip_leaves_only_a_cordoned_node_and_a_terminating_pod_and_reset
             return [each["why"] for each in json.loads(web.read_annotation(MOVES_ANNOTATION))["moves"]]
 
         last = web.read_annotation(NODE_ANNOTATION)
-        await trio.sleep(REVIEW_INTERVAL)  # the controller sees the new owner meanwhile
+        await until(lambda: web.find_owner() == last)
+        await web.cluster.ready()  # the controller has seen the new owner
         web.cluster.power_off(last)
         await until(lambda: list_reasons()[0] == f"no answer from {last}")
         assert list_reasons()[1:3] == [
@@ -70,7 +72,7 @@ async def test_a_vip_stays_with_its_only_pod_when_the_speaker_of_a_cordoned_node
         web.set_pods(web.first)
         await until(lambda: {web.try_request() for _ in range(10)} == {web.first})
         web.cordon(web.first)
-        await trio.sleep(REVIEW_INTERVAL)  # the speakers see the cordon meanwhile
+        await web.cluster.ready()
         web.cluster.speaker(web.first).send(signal.SIGTERM)
 
         async def has_stand_in() -> bool:
@@ -87,7 +89,8 @@ async def test_without_persistence_a_vip_moves_when_it_is_idle_or_to_its_pod_at_
             server = find_server(connection)
             web.set_pods(web.third)
             web.cordon(web.first)
-            await trio.sleep(3 * REVIEW_INTERVAL)  # the owner checks whether the VIP is idle, and it is not
+            await web.cluster.ready()
+            await trio.sleep(2 * REVIEW_INTERVAL)  # the owner checks whether the VIP is idle, and it is not
             assert (web.find_owner(), find_server(connection)) == (web.first, server)
             web.cluster.speaker(web.first).send(signal.SIGTERM)
             await until(lambda: web.find_owner() not in ("", web.first))

@@ -12,13 +12,11 @@ import signal
 import socket
 import sys
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 
-from crier.inspect.objects import DEFAULT_METRICS_PORT
 from lab.cluster import Cluster, ClusterSettings
 from lab.faults.stage import Stage
 from lab.host import netns, run_directory
@@ -45,12 +43,6 @@ def crier(stage: Stage, words: str) -> str:
     return stage.run(
         "control-plane", f"env KUBECONFIG={kubeconfig} COLUMNS=200 {program} {words} --timeout 30"
     )
-
-
-def is_metrics_port_open() -> bool:
-    """Return whether this node's speaker listens on the port at which `crier` asks it."""
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", DEFAULT_METRICS_PORT)) == 0
 
 
 async def check_served_by_node(stage: Stage, addresses: list[str]) -> None:
@@ -92,9 +84,7 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
         stage.create("l2advertisement", {"metadata": {"name": "all"}, "spec": {}})
         stage.api.merge(service, {"metadata": {"annotations": {"metallb.io/address-pool": "server"}}})
         await check_served_by_node(stage, addresses)
-        # The Service needs only node-1's speaker, so the other one may still be starting.
-        for each in cluster.lan.nodes.values():
-            await until(partial(netns.inside, each.netns, is_metrics_port_open))
+        await cluster.ready()
         why = await trio.to_thread.run_sync(crier, stage, "why dual -o wide")
         assert "the own address of node-1, so there is no failover" in why
         assert "port 80 on node-1 answers other nodes over the LAN" in why

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from functools import partial
 
 import pytest
 
 from lab.cluster import Cluster
-from lab.demo.observe import decode_status
 from lab.services import NAMESPACE
 from tests.e2e.plain_cluster import STATUSES, open_cluster
 from tests.tools.waiting import until
@@ -36,11 +34,6 @@ def create_service(cluster: Cluster, name: str, family: str) -> None:
     )
 
 
-def has_joined_all(document) -> bool:
-    status = document and decode_status(document)
-    return bool(status and status.synced and status.joined and len(status.reachable) == 5)
-
-
 async def test_new_vips_are_spread_evenly_and_do_not_move_twice() -> None:
     async with open_cluster(nodes=5) as cluster:
         api = cluster.kubelet.api
@@ -50,8 +43,6 @@ async def test_new_vips_are_spread_evenly_and_do_not_move_twice() -> None:
             statuses = [item.get("status", {}) for item in api.request("GET", STATUSES)["items"]]
             return {status["serviceName"]: status["node"] for status in statuses if "node" in status}
 
-        for node in cluster.lan.nodes:  # a speaker that joins later would cause a further move
-            await until(partial(cluster.status, node), has_joined_all)
         for number in range(30):
             create_service(cluster, f"one-{number}", "IPv4")
             await until(lambda: f"one-{number}" in owners())  # noqa: B023

@@ -23,7 +23,7 @@ from lab.host.process import entry_point
 from lab.services import NAMESPACE, LabService, ServicePort
 from tests.e2e.client import PatientCluster
 from tests.e2e.lab import remove_cluster
-from tests.tools.waiting import eventually
+from tests.tools.waiting import eventually, until
 
 pytestmark = pytest.mark.system
 
@@ -32,6 +32,7 @@ SERVICES = tuple(
     LabService(policy.lower(), ("IPv4", "IPv6"), (ServicePort("udp", "UDP", 80, port),), policy, "")
     for policy, port in (("Cluster", 8090), ("Local", 8091))
 )
+VIPS = 2 * len(SERVICES)
 FLOWS_FOR_EACH_VIP = 4
 INTERVAL = 0.1
 
@@ -74,33 +75,18 @@ async def check(flows: list[Flow]) -> None:
     assert [flow.answers for flow in flows if len(flow.answers) > 1] == []
 
 
-async def settle(cluster: Cluster, is_expected=lambda owners: True) -> None:
-    """Wait until connection persistence works on all nodes, and the VIPs have the expected owners."""
-    async for attempt in eventually():
-        with attempt:
-            owners = []
-            for name in cluster.lan.nodes:
-                status = await cluster.status(name)
-                assert status is not None
-                assert [member["keeps"] for member in status["members"]] == [True] * 3
-                assert status["keeping"]["problem"] == ""
-                owners += [name for vip in status["vips"] if vip["answering"]]
-            assert len(owners) == 2 * len(SERVICES)  # one VIP for each IP family
-            assert is_expected(set(owners))
-
-
 async def gather(cluster: Cluster, node: str) -> None:
     """Move all VIPs to one node.  `chosen-node` marks it as Crier's choice, which `rebalance` may change."""
     for service in SERVICES:
         annotations = {"crier.dev/node": node, "placement.crier.dev/chosen-node": node}
         change = {"metadata": {"annotations": annotations}}
         cluster.kubelet.api.merge(f"/api/v1/namespaces/{NAMESPACE}/services/{service.name}", change)
-    await settle(cluster, lambda owners: owners == {node})
+    await until(cluster.ready, lambda owners: [*owners.values()] == [node] * VIPS)
 
 
 async def drain(cluster: Cluster) -> None:
     cluster.kubelet.drain("node-1", True)
-    await settle(cluster, lambda owners: "node-1" not in owners)
+    await until(cluster.ready, lambda owners: len(owners) == VIPS and "node-1" not in owners.values())
 
 
 async def rebalance(cluster: Cluster) -> None:
@@ -108,7 +94,8 @@ async def rebalance(cluster: Cluster) -> None:
     await gather(cluster, "node-2")
     environment = {**os.environ, "KUBECONFIG": str(cluster.kubeconfig)}
     await trio.run_process([entry_point("crier"), "rebalance"], env=environment)
-    await settle(cluster, lambda owners: len(owners) == len(SERVICES))  # each Service on a node of its own
+    # Each Service gets a node of its own.
+    await until(cluster.ready, lambda owners: (len(owners), len({*owners.values()})) == (VIPS, len(SERVICES)))
 
 
 async def upgrade(cluster: Cluster) -> None:
@@ -116,7 +103,7 @@ async def upgrade(cluster: Cluster) -> None:
     for name in cluster.lan.nodes:
         await cluster.stop_speaker(name)
         cluster.start_speaker(name)
-        await settle(cluster)
+        assert len(await cluster.ready()) == VIPS
 
 
 @pytest.mark.parametrize("bpffs", [False, True], ids=["conntrack", "bpffs"])

@@ -164,9 +164,7 @@ async def test_after_all_control_planes_are_killed_only_the_vips_of_a_failed_nod
 async def test_a_controlplane_killed_in_quiet_times_is_not_noticed_by_the_client(shared: Shared) -> None:
     async with shared() as lab:
         # After an earlier test's cut, a UDP flow returns to its node only when the path to it works again.
-        for node in lab.cluster.lan.nodes:
-            read_metrics = partial(lab.cluster.metrics, node)
-            await until(read_metrics, lambda page: 'crier_keep_paths{state="silent"} 0' in page)
+        await lab.cluster.ready()
         before = (await lab.runner.steady()).vips
         first = await _control_plane_pids(lab)
         at = time.monotonic()

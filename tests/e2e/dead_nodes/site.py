@@ -200,15 +200,9 @@ class Site(Cluster):
         )
 
     def wait_until_whole(self) -> None:
-        """Wait until each speaker reaches all others, and the observer has no rules for dead nodes."""
-        for attempt in eventually():
-            with attempt:
-                for node in self.lan.nodes:
-                    status = trio.run(self.status, node)
-                    assert status
-                    reachable = {each["name"] for each in status["members"] if each["reachable"]}
-                    assert reachable == {*self.lan.nodes}
-                assert not self.has_table()
+        """Wait until the cluster is ready, and the observer has no rules for dead nodes."""
+        trio.run(self.ready)
+        wait_until(lambda: not self.has_table())
 
 
 @contextmanager

@@ -39,7 +39,7 @@ def open_site(**settings):
     try:
         trio.run(cluster.start, lambda _: None)
         site = Site(cluster)
-        site.wait_until_healthy()
+        trio.run(cluster.ready)
         yield site
     finally:
         remove_cluster(cluster)
@@ -59,16 +59,6 @@ class Site:
         network.add_outside_host(self.outside, self.router)
         for host in (cluster.lan.control_plane, *cluster.lan.nodes.values()):
             network.set_gateway(host, self.router)
-
-    def wait_until_healthy(self):
-        for node in self.cluster.lan.nodes:
-            for attempt in eventually():
-                with attempt:
-                    status = trio.run(self.cluster.status, node)
-                    assert status
-                    assert status["controlplane"]["synced"]
-                    assert [each["reachable"] and each["keeps"] for each in status["members"]] == [True] * 3
-                    assert all(each["state"] == "Established" for each in status["bgp"])
 
     def start(self, namespace, *flags, may_capture=False, system=""):
         """Start a drill in one of the lab's namespaces.  `system`: on an imitation of macOS or Windows."""

@@ -6,6 +6,7 @@ import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import trio
@@ -42,11 +43,9 @@ class Site:
         """Wait until all speakers run and agree.  Return the owner of both VIPs, and another node."""
         for attempt in eventually():
             with attempt:
+                owners = list(trio.run(partial(self.cluster.ready, has_persistence=None)).values())
                 assert all(map(self._stage.is_ready, NODES))
-                owners = [vip["owner"] for node in NODES for vip in self.status(node).get("vips", ())]
-                assert owners == self.list_served_nodes() * len(NODES)
-                assert len(set(owners)) == 1
-                assert all(vip["answering"] for vip in self.status(owners[0]).get("vips", ()))
+                assert owners == owners[:1] * len(self.vips) != []
         return owners[0], next(node for node in NODES if node != owners[0])
 
     def move_to(self, node: str) -> None:
