@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 from urllib3.util import create_urllib3_context
 
+from crier.ops.system_calls import memory_file
+
 Pem = bytes | Path | None
 """Certificates or a key.  A file is read for each connection, because the kubelet or a login replaces it."""
 
@@ -66,8 +68,8 @@ def _make_context(
 @contextmanager
 def _as_file(secret: bytes) -> Iterator[Path]:
     """Provide a private file during the block, on Linux in memory.  `ssl` loads a key only from a file."""
-    if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
-        with open(os.memfd_create("key"), "wb", buffering=0) as file:
+    if os.path.isdir("/proc/self/fd"):
+        with open(memory_file("key"), "wb", buffering=0) as file:
             file.write(secret)
             yield Path(f"/proc/self/fd/{file.fileno()}")
         return

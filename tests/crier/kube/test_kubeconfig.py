@@ -188,10 +188,13 @@ def test_a_flag_does_not_make_a_token_travel_unencrypted(server: str, home: Path
 
 @pytest.mark.parametrize("is_linux", [True, False])
 def test_no_key_stays_in_a_file(is_linux: bool, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    if not is_linux:
-        monkeypatch.delattr(os, "memfd_create", raising=False)
     (scratch := home / "tmp").mkdir()
-    monkeypatch.setattr(tempfile, "tempdir", str(scratch))
+    if is_linux:  # as in a pod: the image's Python lacks this function, and no directory is writable
+        monkeypatch.delattr(os, "memfd_create", raising=False)
+    else:
+        is_directory = os.path.isdir
+        monkeypatch.setattr(os.path, "isdir", lambda path: path != "/proc/self/fd" and is_directory(path))
+    monkeypatch.setattr(tempfile, "tempdir", str(home / "missing" if is_linux else scratch))
     certificate, key = (base64.b64encode(each).decode() for each in authority_and_key())
     config = kubeconfig(**{"client-certificate-data": certificate, "client-key-data": key})
     (home / "config").write_text(yaml.safe_dump(config).replace("http:", "https:"))
