@@ -15,7 +15,6 @@ import shlex
 import shutil
 import subprocess
 import sys
-import sysconfig
 import tempfile
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -23,7 +22,7 @@ from typing import Final, NamedTuple
 import release
 from release import run
 from release_properties import Release
-from rootfs import MACHINES, PYTHON
+from rootfs import MACHINES, native
 
 sys.path.append(str(release.CHECKOUT))  # `make image` needs no virtual environment
 from crier.kube.model.distributions import DISTRIBUTIONS, KUBEADM, Distribution, recognize_distribution
@@ -120,9 +119,8 @@ def build(made: Release, arch: str, scratch: Path, engine: str) -> Path:
 
 def can_build_without_engine() -> bool:
     """Return True if this machine can do the work of the Dockerfile itself."""
-    has_python = sysconfig.get_python_version() == PYTHON  # it compiles the image's bytecode
     has_debians_keys = any(Path("/etc/apt/trusted.gpg.d").glob("debian-archive-*"))
-    return has_python and has_debians_keys and all(map(importlib.util.find_spec, ("pip", "setuptools")))
+    return has_debians_keys and bool(native()) and importlib.util.find_spec("pip") is not None
 
 
 def find_ctr(on_node: list[str]) -> list[str]:

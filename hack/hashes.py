@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Writes the versions and SHA-256 hashes of the image's Python packages: `hack/hashes.py`.
+"""Pins the image's Python and its packages by version and SHA-256: `make hashes`.
 
-hack/rootfs.py installs from this list with `pip --require-hashes`, so a changed file on the package index
-cannot get into the image.  Run it after each change of constraints.txt or of `install_requires` in setup.cfg.
+hack/rootfs.py refuses any other file, so a changed file on a package index cannot get into the image.  Python
+gets the latest release of its series, which micromamba looks up, and the packages the versions of
+constraints.txt.  Run it after each change of that file or of `install_requires` in setup.cfg.
 """
 
 from __future__ import annotations
@@ -10,35 +11,32 @@ from __future__ import annotations
 import configparser
 import json
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
-from pathlib import Path
 from typing import Final
 
-from rootfs import GLIBC, MACHINES, PYTHON
+import conda
+from rootfs import CHECKOUT, GLIBC, MACHINES, PYTHON, REQUIREMENTS
 
-CHECKOUT: Final = Path(__file__).resolve().parents[1]
-REQUIREMENTS: Final = CHECKOUT / "hack" / "image-requirements.txt"
+CONDA_PLATFORMS: Final = {"amd64": "linux-64", "arm64": "linux-aarch64"}
+CONDA_PACKAGES: Final = (f"python={PYTHON}.*=*_cp{PYTHON.replace('.', '')}", "libmpdec=4")
+"""The build of Python that has the GIL, and the only library of its modules that Debian lacks."""
 
-UNUSED: Final = frozenset(
-    {
-        "aiohappyeyeballs",
-        "aiohttp",
-        "aiohttp-retry",
-        "aiosignal",
-        "frozenlist",
-        "multidict",
-        "propcache",
-        "yarl",
-    }
-    | {"tzdata", "pygments", "markdown-it-py", "mdurl", "scapy"}
-)
-"""Dependencies that the image does not need.
-
-The first eight are for the asyncio part of `kubernetes`, tzdata is for pydantic on Windows, the next three
-are for source code and Markdown in `rich`, and no program of the image imports scapy.
-"""
+UNUSED: Final = frozenset({
+    # for the asyncio client of `kubernetes`
+    "aiohappyeyeballs", "aiohttp", "aiohttp-retry", "aiosignal", "frozenlist", "multidict", "propcache",
+    "yarl",
+    # for its models, logins and streams
+    "annotated-types", "certifi", "charset-normalizer", "durationpy", "oauthlib", "pydantic", "pydantic-core",
+    "python-dateutil", "requests", "requests-oauthlib", "typing-inspection", "tzdata", "websocket-client",
+    # for source code and Markdown in `rich`, and for C declarations in cffi
+    "markdown-it-py", "mdurl", "pygments", "pycparser",
+    # for the lab and `crier drill`
+    "scapy",
+})  # fmt: skip
+"""Dependencies that no program of the image imports."""
 
 
 def required() -> list[str]:
@@ -68,7 +66,31 @@ def wheels(machine: str) -> dict[str, str]:
     return hashes
 
 
-def main() -> int:
+def find_latest(package: str, platform: str) -> tuple[str, str]:
+    """Return the URL and the SHA-256 of the latest build of a package of conda-forge."""
+    command = [
+        "micromamba", "search", "--json", "--override-channels", "--channel=conda-forge",
+        f"--platform={platform}", package,
+    ]  # fmt: skip
+    latest = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)["result"]["pkgs"][
+        0
+    ]
+    return f"https://conda.anaconda.org/conda-forge/{platform}/{latest['fn']}", latest["sha256"]
+
+
+def pin_python() -> None:
+    pins = {
+        arch: dict(find_latest(package, platform) for package in CONDA_PACKAGES)
+        for arch, platform in CONDA_PLATFORMS.items()
+    }
+    conda.PINS.write_text(json.dumps(pins, indent=2) + "\n", encoding="utf-8")
+    print(
+        f"{conda.PINS.relative_to(CHECKOUT)}:",
+        *(url.split("/")[-1] for each in pins.values() for url in each),
+    )
+
+
+def pin_packages() -> None:
     hashes: dict[str, set[str]] = {}
     for machine in MACHINES.values():
         for package, digest in wheels(machine).items():
@@ -79,6 +101,13 @@ def main() -> int:
         lines.append("\n")
     REQUIREMENTS.write_text("".join(lines), encoding="utf-8")
     print(f"{REQUIREMENTS.relative_to(CHECKOUT)}: {len(hashes)} packages")
+
+
+def main() -> int:
+    if not shutil.which("micromamba"):
+        sys.exit("hashes: install micromamba, which looks up the image's Python on conda-forge")
+    pin_python()
+    pin_packages()
     return 0
 
 

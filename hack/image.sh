@@ -22,7 +22,7 @@ image() { buildah --storage-driver vfs --root "$scratch/images" --runroot "$scra
 echo "image: a base image"
 base=$scratch/base
 # Debian 12's debootstrap has no script of that name yet, and all are links to sid's.
-debootstrap --variant=minbase forky "$base" "$(hack/debian-mirror.sh)" sid >"$scratch/log" 2>&1 ||
+debootstrap --variant=minbase trixie "$base" "$(hack/debian-mirror.sh)" sid >"$scratch/log" 2>&1 ||
     { tail -n 5 "$scratch/log" >&2; die "debootstrap failed"; }
 # Let the base image reach Debian's packages and PyPI like this machine, with its proxies and certificate authorities.
 cp -r /etc/apt/apt.conf.d "$base/etc/apt/"
@@ -31,7 +31,7 @@ mkdir -p "$base/usr/local/share/ca-certificates"
 [ ! -e /etc/ssl/certs/ca-certificates.crt ] || cp /etc/ssl/certs/ca-certificates.crt "$base/usr/local/share/ca-certificates/machine.crt"
 made=$(image from scratch)
 image add -q "$made" "$base" / >/dev/null
-image commit -q --rm "$made" docker.io/library/debian:forky-slim >/dev/null
+image commit -q --rm "$made" docker.io/library/debian:trixie-slim >/dev/null
 rm -rf "$base"
 
 echo "image: the Dockerfile"

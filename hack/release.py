@@ -2,7 +2,7 @@
 """Builds everything that a release page needs: `hack/release.py DIRECTORY [--image NAME] [--url URL]`.
 
 It uses the files of the current commit and no others.  The same commit gives the same files, as long as
-Debian has the same packages.  It needs Debian, Python 3.14, and what `make release` installs.
+Debian stable has the same packages.  It needs Debian, and what `make release` installs.
 """
 
 from __future__ import annotations
@@ -196,12 +196,13 @@ def write_installations(release: Release) -> None:
 
 
 def wheels(release: Release) -> None:
-    """Build the Python packages."""
+    """Build the Python packages with the pinned setuptools.  Before pip 25.3, PIP_CONSTRAINT selects it."""
+    pins = str(release.source / "constraints.txt")
     for project in sorted(release.source.rglob("pyproject.toml")):
         run(
             sys.executable, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check", "--no-deps",
             f"--wheel-dir={release.out}", str(project.parent),
-            environment={"PIP_CONSTRAINT": str(release.source / "constraints.txt")},
+            environment={"PIP_BUILD_CONSTRAINT": pins, "PIP_CONSTRAINT": pins},
         )  # fmt: skip
 
 

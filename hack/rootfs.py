@@ -2,10 +2,11 @@
 """Makes the file system of Crier's container image: `hack/rootfs.py DIRECTORY [--arch arm64]`.
 
 The Dockerfile copies it into an empty image, and tests/e2e/image runs the programs from it, so the tests test
-what is shipped.  It has no shell and no package manager: only Python and libbpf from Debian (packages
-unpacked, not installed), our code, and the packages that it imports (`REQUIREMENTS`).
+what is shipped.  It has no shell and no package manager: only libbpf and other libraries of Debian stable
+(packages unpacked, not installed), a pinned Python (hack/conda.py), our code, and the packages that it
+imports (`REQUIREMENTS`).  That Python compiles the bytecode, so the result does not depend on the builder's.
 
-It needs Debian 12 or newer, and Python 3.14 with pip and setuptools.
+It needs Debian 12 or newer, and pip.  In the Dockerfile, it runs with Python 3.13.
 """
 
 from __future__ import annotations
@@ -15,27 +16,31 @@ import configparser
 import hashlib
 import os
 import platform
-import runpy
 import shutil
 import stat
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
+
+import conda
+import sbom
 
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
 REQUIREMENTS: Final = CHECKOUT / "hack" / "image-requirements.txt"
 """Versions and hashes of the Python packages, made by hack/hashes.py."""
 PYTHON: Final = "3.14"
-SUITE: Final = "forky"
-"""The release of Debian whose packages the image has.  It is the first one with this Python."""
+SUITE: Final = "trixie"
+"""The release of Debian whose libraries the image has."""
 MACHINES: Final = {"amd64": "x86_64", "arm64": "aarch64"}
 """The architectures of the image: their names at Debian and in container images, and in Python's wheels."""
 GLIBC: Final = (17, 28, 34)
 """Minor versions of glibc 2 in the names of wheels that run in the image."""
-SITE: Final = Path("usr/lib/python3/dist-packages")
+STDLIB: Final = Path(f"usr/lib/python{PYTHON}")
+SITE: Final = STDLIB / "site-packages"
 OURS: Final = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", "speaker")
 OPTIMIZED: Final = (
     "bgp_lite", "crier", "memberlist",
@@ -45,28 +50,36 @@ OPTIMIZED: Final = (
 
 DEBIAN: Final = (
     "base-files", "netbase", "libc6", "libgcc-s1", "libssl3t64", "openssl-provider-legacy", "zlib1g",
-    "libzstd1", "libexpat1", "libffi8", "libbz2-1.0", "liblzma5", "libuuid1",
-    "python3.14-minimal", "libpython3.14-minimal", "libpython3.14-stdlib",
-    "libbpf1", "libelf1t64", "libstdc++6", "gcc-16-base",
+    "libzstd1", "libffi8", "libbpf1", "libelf1t64", "libstdc++6", "gcc-14-base",
 )  # fmt: skip
-"""Debian packages in the image: Python, libbpf, and the libraries that they and the wheels link to (ldd).
-gcc-16-base has the licence of libgcc and libstdc++."""
+"""Debian packages in the image: libbpf, and the libraries that it, Python and the wheels link to (ldd).
+gcc-14-base has the licence of libgcc and libstdc++."""
 
 UNUSED: Final = (
     # documentation, translations, character sets of other systems; /usr/share/doc/*/copyright stays
-    "usr/share/man", "usr/share/locale", "usr/share/lintian", "usr/share/info", "usr/share/binfmts",
-    "usr/share/pixmaps", "usr/share/applications", "usr/share/base-files", "usr/share/bug",
-    "usr/share/python3",
-    "usr/lib/x86_64-linux-gnu/gconv", "usr/lib/aarch64-linux-gnu/gconv", "etc/update-motd.d",
-    "etc/python3.14", "usr/lib/python3.14/sitecustomize.py",  # a link into that directory
-    # Python's own build tools
-    "usr/lib/python3.14/pydoc_data", "usr/lib/python3.14/turtle.py", "usr/lib/python3.14/venv",
+    "usr/share/man", "usr/share/locale", "usr/share/lintian", "usr/share/info", "usr/share/base-files",
+    "usr/share/gcc", "usr/share/gdb", "usr/lib/*-linux-gnu/gconv", "etc/update-motd.d",
+    # Python's own tools, and what builds or embeds it
+    "usr/bin/idle*", "usr/bin/pydoc*", "usr/bin/python", "usr/bin/python3.1", "usr/bin/*-config",
+    "usr/include", "usr/lib/libpython*", "usr/lib/pkgconfig", "usr/*compiler_compat",
+    "usr/share/python_compiler_compat", f"{SITE}/README.txt", f"{SITE}/conda-site.pth",
+    *(f"{STDLIB}/{name}" for name in ("config-*", "*.orig", "ensurepip", "idlelib", "pydoc_data", "venv")),
+    *(f"{STDLIB}/lib-dynload/{name}" for name in ("*_test*", "*xx*")),
+    # Python's modules whose libraries the image lacks
+    *(f"{STDLIB}/{name}" for name in ("curses", "sqlite3", "tkinter", "turtle*")),
+    *(
+        f"{STDLIB}/lib-dynload/{name}*"
+        for name in ("_curses", "_elementtree", "_sqlite3", "_tkinter", "pyexpat", "readline")
+    ),
+    # optional modules that would only take memory: `shutil`, `urllib3` and `uuid` import them if they can
+    *(f"{STDLIB}/lib-dynload/{name}.*" for name in ("_bz2", "_lzma", "_uuid", "_zstd")),
     # the official client, except its configuration and its REST layer (crier/kube/official_client.py)
     f"{SITE}/kubernetes/aio", f"{SITE}/kubernetes/client/api", f"{SITE}/kubernetes/client/apis",
     f"{SITE}/kubernetes/client/models",
     # other libraries' tests and unused parts
-    f"{SITE}/bin", f"{SITE}/trio/_tests", f"{SITE}/pydantic/v1",
+    f"{SITE}/bin", f"{SITE}/trio/_tests",
 )  # fmt: skip
+"""Patterns of the files and directories that are removed."""
 
 EMPTIED: Final = tuple(
     f"{SITE}/{name}/__init__.py"
@@ -91,6 +104,8 @@ MOUNT_POINTS: Final = {
     "tmp": 0o1777, "run": 0o755, "etc/metallb": 0o755, "proc": 0o555, "sys": 0o555, "dev": 0o755,
 }  # fmt: skip
 
+METADATA: Final = "Metadata-Version: 2.4\nName: crier-lb\nVersion: {}\nLicense-Expression: Apache-2.0\n"
+
 LAUNCHER: Final = """#!/usr/bin/python3 -E
 import sys
 from {module} import {function}
@@ -104,16 +119,17 @@ def main() -> int:
     parser.add_argument("--cache", type=Path, help="keep downloads here for the next time")
     parser.add_argument("--arch", choices=MACHINES, default=native(), help="default: that of this machine")
     options = parser.parse_args()
+    if not native():
+        parser.error(f"the image's Python does not run on {platform.machine()}")
     if options.directory is None:
         if options.cache is None:
             parser.error("a directory or --cache is required")
-        base_in(options.cache, options.arch)
+        base_in(options.cache.absolute(), options.arch)
         return 0
     if options.directory.exists():
         parser.error(f"{options.directory} exists")
     with tempfile.TemporaryDirectory(prefix="crier-rootfs-") as scratch:
-        cache = options.cache or Path(scratch, "cache")
-        build(options.directory.absolute(), options.arch, cache.absolute(), Path(scratch))
+        build(options.directory.absolute(), options.arch, (options.cache or Path(scratch)).absolute())
     return 0
 
 
@@ -123,50 +139,57 @@ def native() -> str:
 
 
 def base_in(cache: Path, arch: str) -> Path:
-    """Return a directory in the cache with all files of the image except Crier's own packages.
-
-    If the cache does not have this directory, create it.
-    """
-    cache.mkdir(parents=True, exist_ok=True)
-    base = cache / f"base-{arch}-{fingerprint()}"
-    if not base.exists():
-        make_base(Path(made := tempfile.mkdtemp(prefix=".base-", dir=cache)), arch, cache)
-        Path(made).chmod(0o755)
-        Path(made).rename(base)
-    return base
+    """Return a directory in the cache with all files of the image except Crier's own packages."""
+    return make_once(cache / f"base-{arch}-{fingerprint()}", lambda root: make_base(root, arch, cache))
 
 
-def build(root: Path, arch: str, cache: Path, scratch: Path) -> None:
+def python_in(cache: Path) -> Path:
+    """Return the image's Python for this machine's architecture.  It runs with this machine's libraries."""
+    directory = cache / f"python-{native()}-{fingerprint()}"
+    return (
+        make_once(directory, lambda root: conda.install(root, native(), cache / "conda")) / "usr/bin/python3"
+    )
+
+
+def make_once(directory: Path, fill: Callable[[Path], None]) -> Path:
+    """Return a directory of the cache.  If it is missing, let `fill` write its files."""
+    if not directory.exists():
+        directory.parent.mkdir(parents=True, exist_ok=True)
+        unfinished = Path(tempfile.mkdtemp(prefix=".", dir=directory.parent))
+        fill(unfinished)
+        unfinished.chmod(0o755)
+        unfinished.rename(directory)
+    return directory
+
+
+def build(root: Path, arch: str, cache: Path) -> None:
     root.parent.mkdir(parents=True, exist_ok=True)
     shutil.copytree(base_in(cache, arch), root, symlinks=True)
-    copy_own_packages(root / SITE, scratch / "own")
+    python = python_in(cache)
+    copy_own_packages(python, root / SITE)
     launchers(root)
-    sbom = root / "usr/share/crier/sbom.cdx.json"
-    run(sys.executable, str(CHECKOUT / "hack" / "sbom.py"), str(root), "--out", str(sbom))
-    for name in OURS:
-        compile_in(root, SITE / name)
-    for name in OPTIMIZED:
-        compile_optimized(root, SITE / name)
+    sbom.write(root, root / "usr/share/crier/sbom.cdx.json")
+    compile_in(python, root, [SITE / name for name in OURS if name not in OPTIMIZED])
+    compile_optimized(python, root, [SITE / name for name in OPTIMIZED])
     finish(root)
 
 
 def fingerprint() -> str:
-    """Return a hash that changes when the directory of `base_in` must be created again."""
+    """Return a hash that changes when the directories in the cache must be created again."""
     digest = hashlib.sha256()
-    for path in (REQUIREMENTS, Path(__file__)):
+    for path in (REQUIREMENTS, conda.PINS, Path(conda.__file__), Path(__file__)):
         digest.update(path.read_bytes())
     return digest.hexdigest()[:16]
 
 
 def make_base(root: Path, arch: str, cache: Path) -> None:
     debian(root, arch, cache / "deb" / arch)
-    (root / "usr/bin/python3").symlink_to(f"python{PYTHON}")
+    conda.install(root, arch, cache / "conda")
     for name, text in OS_FILES.items():
         (root / name).write_text(text, encoding="utf-8")
     wheels(root / SITE, MACHINES[arch], cache / "pip")
     prune(root)
-    for part in (Path("usr/lib/python3.14"), SITE):
-        compile_optimized(root, part)
+    compile_optimized(python_in(cache), root, [STDLIB])
 
 
 def run(*command: str, cwd: Path | None = None) -> str:
@@ -181,8 +204,10 @@ def debian(root: Path, arch: str, cache: Path) -> None:
     for name in ("lists", "archives"):
         (cache / name / "partial").mkdir(parents=True, exist_ok=True)
     # apt gets lists of its own, so the machine's release and architecture do not matter.
-    mirror = run("bash", str(CHECKOUT / "hack" / "debian-mirror.sh")).strip()
-    (cache / "sources.list").write_text(f"deb {mirror} {SUITE} main\n", encoding="utf-8")
+    script = str(CHECKOUT / "hack" / "debian-mirror.sh")
+    mirror, security = run("bash", script).strip(), run("bash", script, "security").strip()
+    sources = f"deb {mirror} {SUITE} main\ndeb {security} {SUITE}-security main\n"
+    (cache / "sources.list").write_text(sources, encoding="utf-8")
     settings = {
         "APT::Architecture": arch, "APT::Architectures": arch, "APT::Sandbox::User": "root",
         "Dir::Etc::SourceList": cache / "sources.list", "Dir::Etc::SourceParts": "/dev/null",
@@ -190,7 +215,9 @@ def debian(root: Path, arch: str, cache: Path) -> None:
         "Acquire::Languages": "none",
     }  # fmt: skip
     apt = ["apt-get", "-q", *(f"-o{name}={value}" for name, value in settings.items())]
-    run(*apt, "update")
+    run(*apt, "update", "--error-on=any")  # without the list of security fixes, apt would take older versions
+    for outdated in cache.glob("*.deb"):
+        outdated.unlink()
     run(*apt, "download", *DEBIAN, cwd=cache)
     status = root / "var/lib/dpkg/status.d"
     status.mkdir(parents=True)
@@ -199,7 +226,7 @@ def debian(root: Path, arch: str, cache: Path) -> None:
     for each in ("bin", "lib", "sbin", "lib64"):
         (root / each).symlink_to(f"usr/{each}")
     for name in DEBIAN:
-        package = max(cache.glob(f"{name}_*.deb"), key=lambda path: path.stat().st_mtime)
+        (package,) = cache.glob(f"{name}_*.deb")
         archive = subprocess.run(("dpkg-deb", "--fsys-tarfile", package), stdout=subprocess.PIPE, check=True)
         unpack = ("tar", "-x", "--keep-directory-symlink", "--no-same-owner", "-C", str(root))
         subprocess.run(unpack, input=archive.stdout, check=True)
@@ -223,37 +250,28 @@ def wheels(site: Path, machine: str, cache: Path) -> None:
     )  # fmt: skip
 
 
-def copy_own_packages(site: Path, scratch: Path) -> None:
-    """Copy Crier's packages and create their metadata.
+def copy_own_packages(python: Path, site: Path) -> None:
+    """Copy Crier's packages, and write their metadata.
 
-    setuptools writes files beside the sources, so it works in a copy.
+    The image has no history, so write the commit into crier/version.py, as `git archive` does.  In a
+    Dockerfile, only the time of the commit is known.
     """
-    scratch.mkdir()
-    for name in ("setup.cfg", "pyproject.toml", "README.md", "LICENSE"):
-        shutil.copy(CHECKOUT / name, scratch)
     caches = shutil.ignore_patterns("__pycache__")
     for name in OURS:  # without modes, because some file systems show every file as executable
         shutil.copytree(CHECKOUT / name, site / name, ignore=caches, copy_function=shutil.copyfile)
-    write_commit(site / "crier" / "version.py")
-    for name in OURS:
-        shutil.copytree(site / name, scratch / name)
-    run(
-        sys.executable, "-c", "import setuptools; setuptools.setup()", "--quiet", "egg_info",
-        "--egg-base", str(site), cwd=scratch,
-    )  # fmt: skip
-    metadata = site / "crier_lb.egg-info"
-    (metadata / "SOURCES.txt").unlink()  # it contains the path of the build directory
+    commit = call(python, CHECKOUT / "crier/version.py", "find_commit") or str(moment())
+    file = site / "crier/version.py"
+    file.write_text(file.read_text(encoding="utf-8").replace("$Format:%ct %H$", commit), encoding="utf-8")
+    metadata = site / "crier_lb.dist-info"
+    metadata.mkdir()
+    (metadata / "METADATA").write_text(METADATA.format(call(python, file, "version")), encoding="utf-8")
     shutil.copyfile(CHECKOUT / "LICENSE", metadata / "LICENSE")
 
 
-def write_commit(file: Path) -> None:
-    """Write the commit into crier/version.py, as `git archive` does, because the image has no history.
-
-    In a Dockerfile, only the time of the commit is known.
-    """
-    source = runpy.run_path(str(CHECKOUT / "crier" / "version.py"))
-    found = source["find_commit"]() or str(moment())
-    file.write_text(file.read_text(encoding="utf-8").replace("$Format:%ct %H$", found), encoding="utf-8")
+def call(python: Path, file: Path, function: str) -> str:
+    """Return the result of a function in Crier's source, which the builder's Python may be too old for."""
+    script = "import runpy, sys; print(runpy.run_path(sys.argv[1])[sys.argv[2]]())"
+    return run(str(python), "-I", "-c", script, str(file), function).strip()
 
 
 def moment() -> int:
@@ -273,8 +291,8 @@ def launchers(root: Path) -> None:
 
 
 def prune(root: Path) -> None:
-    for name in UNUSED:
-        remove(root / name)
+    for path in [path for pattern in UNUSED for path in root.glob(pattern)]:
+        remove(path)
     for name in EMPTIED:
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text("", encoding="utf-8")
@@ -305,21 +323,21 @@ def remove(path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def compile_in(root: Path, part: Path, optimize: int = 0) -> None:
+def compile_in(python: Path, root: Path, parts: Sequence[Path], optimize: int = 0) -> None:
     """Compile modules to bytecode, because Python cannot write to the image later.
 
     The result depends only on the sources.  It has line numbers but no columns, which saves memory.
     """
     run(
-        sys.executable, "-E", "-X", "no_debug_ranges", "-m", "compileall", "-qq", "-j0", f"-o{optimize}",
-        "-s", str(root), "--invalidation-mode", "unchecked-hash", str(root / part),
+        str(python), "-I", "-X", "no_debug_ranges", "-m", "compileall", "-qq", "-j0", f"-o{optimize}",
+        "-s", str(root), "--invalidation-mode", "unchecked-hash", *(str(root / part) for part in parts),
     )  # fmt: skip
 
 
-def compile_optimized(root: Path, part: Path) -> None:
+def compile_optimized(python: Path, root: Path, parts: Sequence[Path]) -> None:
     """Compile modules without docstrings and assertions (-OO), so that they take less memory."""
-    compile_in(root, part, optimize=2)
-    for file in list((root / part).rglob("*.opt-2.pyc")):
+    compile_in(python, root, parts, optimize=2)
+    for file in [file for part in parts for file in (root / part).rglob("*.opt-2.pyc")]:
         file.replace(file.with_name(file.name.replace(".opt-2", "")))
 
 

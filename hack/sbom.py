@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Lists the content of an image's file system as CycloneDX 1.5 JSON: `hack/sbom.py ROOT [--out FILE]`.
 
-It finds Python distributions by their metadata, and Debian packages by their control files in
-/var/lib/dpkg/status.d.  It compares the files with the checksums that each package ships, and lists those
-that the image changes or lacks.  The same files give the same output.
+It finds Python distributions by their metadata, Debian packages by their control files in
+/var/lib/dpkg/status.d, and those of conda-forge by their records in /usr/conda-meta.  It compares the files
+with the checksums that each package ships, and lists those that the image changes or lacks.  The same files
+give the same output.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from importlib.metadata import Distribution, distributions
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
-SITE: Final = "usr/lib/python3/dist-packages"
+SITE: Final = "usr/lib/python3.14/site-packages"
 OURS: Final = "crier-lb"
 NAMESPACE: Final = uuid.UUID("6ba7b811-9dad-11d1-80b4-00c04fd430c8")  # RFC 4122, URLs
 
@@ -33,17 +34,24 @@ def main() -> int:
     parser.add_argument("root", type=Path)
     parser.add_argument("--out", type=Path, help="else standard output")
     options = parser.parse_args()
-    text = json.dumps(document(options.root), indent=1, sort_keys=True) + "\n"
     if options.out is None:
-        sys.stdout.write(text)
+        sys.stdout.write(render(options.root))
     else:
-        options.out.parent.mkdir(parents=True, exist_ok=True)
-        options.out.write_text(text, encoding="utf-8")
+        write(options.root, options.out)
     return 0
 
 
+def write(root: Path, file: Path) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(render(root), encoding="utf-8")
+
+
+def render(root: Path) -> str:
+    return json.dumps(document(root), indent=1, sort_keys=True) + "\n"
+
+
 def document(root: Path) -> dict[str, Any]:
-    components = sorted((*python(root), *debian(root)), key=lambda each: str(each["bom-ref"]))
+    components = sorted((*python(root), *debian(root), *conda(root)), key=lambda each: str(each["bom-ref"]))
     ours = [component for component in components if component["name"] == OURS]
     if len(ours) != 1:
         sys.exit(f"sbom: {len(ours)} distributions named {OURS} under {root / SITE}, need one")
@@ -111,6 +119,25 @@ def debian(root: Path) -> Iterator[Component]:
         lines = (line.split(maxsplit=1) for line in md5sums.read_text(encoding="utf-8").splitlines())
         changes = describe_changes(root, "md5", {path: bytes.fromhex(checksum) for checksum, path in lines})
         yield {"type": "library", "bom-ref": url, "name": name, "version": version, "purl": url, **changes}
+
+
+def conda(root: Path) -> Iterator[Component]:
+    for file in sorted((root / "usr/conda-meta").glob("*.json")):
+        record = json.loads(file.read_bytes())
+        url = "pkg:conda/{name}@{version}?build={build}&channel=conda-forge&subdir={subdir}".format_map(
+            record
+        )
+        paths = record["paths_data"]["paths"]
+        checksums = {f"usr/{entry['_path']}": bytes.fromhex(entry["sha256"]) for entry in paths}
+        yield {
+            "type": "library",
+            "bom-ref": url,
+            "name": record["name"],
+            "version": record["version"],
+            "purl": url,
+            "licenses": [{"expression": record["license"]}],
+            **describe_changes(root, "sha256", checksums),
+        }
 
 
 def describe_changes(root: Path, algorithm: str, checksums: Mapping[str, bytes]) -> Component:

@@ -11,11 +11,10 @@ jobs:
       contents: read
   build:
     runs-on: ubuntu-latest
-    container: debian:forky
+    container: python:3.14-trixie
     permissions:
       contents: read
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3-venv
       - uses: actions/checkout@v7
         with:
           persist-credentials: false

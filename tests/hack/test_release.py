@@ -21,6 +21,8 @@ pytestmark = pytest.mark.system
 release = import_hack("release")
 URL = "https://github.com/owner/crier"
 DOWNLOADS = f"{URL}/releases/download/v{NUMBER}"
+SETUPTOOLS = "80.9.0"
+"""Not the latest version, as on the day after a release of setuptools."""
 
 
 @pytest.fixture(scope="module")
@@ -34,11 +36,13 @@ def build_packages(checkout, directory, *address):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(release, "CHECKOUT", checkout)
         patch.setenv("SOURCE_DATE_EPOCH", "0")  # `prepare` sets it; this restores it afterwards
-        patch.setenv("PIP_NO_BUILD_ISOLATION", "false")  # pip's way to say: use the installed setuptools
         made = release.prepare(directory, out, *address)
         release.describe_release(made)
         release.manifests(made)
         if made.url:
+            release.substitute(
+                made.source / "constraints.txt", {"^setuptools==.*": f"setuptools=={SETUPTOOLS}"}
+            )
             release.wheels(made)
     return out
 
@@ -116,6 +120,12 @@ def test_each_package_has_the_licence(published):
     assert len(packages) == 6
     for package in packages:
         assert (CHECKOUT / "LICENSE").read_bytes() in read_files(package).values(), package.name
+
+
+def test_the_pinned_setuptools_builds_the_wheels(published):
+    for wheel in published.glob("*.whl"):
+        (about,) = (content for name, content in read_files(wheel).items() if name.endswith("/WHEEL"))
+        assert f"Generator: setuptools ({SETUPTOOLS})" in about.decode()
 
 
 def test_the_chart_names_the_repository(published):

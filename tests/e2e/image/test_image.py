@@ -6,12 +6,12 @@ The fixture `image` is a directory with the image's file system, as hack/rootfs.
 
 from __future__ import annotations
 
+import ast
 import configparser
 import email.parser
 import json
 import os
 import re
-import runpy
 import stat
 import subprocess
 import sys
@@ -22,10 +22,12 @@ from pathlib import Path
 import pytest
 
 from crier.version import version
+from tests.docs.blocks import import_hack
 
 CHECKOUT = Path(__file__).parents[3]
-SITE = "usr/lib/python3/dist-packages"
-LARGEST = 120 * 1000 * 1000
+rootfs = import_hack("rootfs")
+SITE = rootfs.SITE
+LARGEST = 105 * 1000 * 1000
 VERSION = version().partition("+")[0]
 """Without the hash of the commit, which a Dockerfile does not know."""
 OURS = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", "speaker")
@@ -34,16 +36,13 @@ CONFIG = configparser.ConfigParser()
 CONFIG.read(CHECKOUT / "setup.cfg", encoding="utf-8")
 
 LOAD = """
-import importlib, pkgutil, sys
-for top in sys.argv[1:]:
-    package = importlib.import_module(top)
-    for found in pkgutil.walk_packages(package.__path__, top + "."):
-        if not found.name.endswith("__main__"):
-            importlib.import_module(found.name)
-# what is found by name at run time
-import importlib.metadata
-print(importlib.metadata.version("crier-lb"))
+import importlib, importlib.metadata, sys
+for name in sys.argv[1:]:
+    importlib.import_module(name)
+owners = importlib.metadata.packages_distributions()
+print(*{owner for name in sys.modules for owner in owners.get(name, ())})
 """
+"""Imports modules, and prints the distributions that are loaded then."""
 
 
 def files(root: Path) -> Iterator[Path]:
@@ -61,16 +60,39 @@ def list_names(requirements: str) -> set[str]:
     return set(re.findall(r"^[\w-]+", requirements.lower(), re.MULTILINE))
 
 
+def list_imports() -> set[str]:
+    """Return our modules, and the libraries' modules that they import, also inside of functions."""
+    names = set()
+    for file in (file for top in OURS for file in (CHECKOUT / top).rglob("*.py")):
+        names.add(".".join(file.relative_to(CHECKOUT).with_suffix("").parts).removesuffix(".__init__"))
+        for node in ast.walk(ast.parse(file.read_bytes())):
+            if isinstance(node, ast.Import):
+                names.update(alias.name for alias in node.names)
+            elif isinstance(node, ast.ImportFrom) and not node.level:
+                names.add(node.module)
+    absent = ("lab", "scapy", "_typeshed", "msvcrt")  # on purpose; only for mypy; only on Windows
+    return {name for name in names if name.split(".")[0] not in absent and not name.endswith("__main__")}
+
+
 def test_the_image_is_small(image: Path) -> None:
     size = sum(path.lstat().st_size for path in files(image))
     assert 50_000_000 < size < LARGEST, f"{size / 1e6:.0f} MB"  # a smaller one is incomplete
 
 
 @pytest.mark.system
-def test_all_of_our_modules_load_in_the_image(image: Path) -> None:
-    done = inside(image, "/usr/bin/python3", "-B", "-c", LOAD, *OURS)
+def test_the_image_has_exactly_the_packages_that_our_modules_import(image: Path) -> None:
+    done = inside(image, "/usr/bin/python3", "-B", "-c", LOAD, *sorted(list_imports()))
     assert done.returncode == 0, done.stderr[-2000:]
-    assert done.stdout.strip().partition("+")[0] == VERSION
+    installed = {each.name: each.version for each in distributions(path=[str(image / SITE)])}
+    assert installed.pop("crier-lb").partition("+")[0] == VERSION
+    assert set(done.stdout.split()) == installed.keys(), "see UNUSED in hack/hashes.py"
+
+
+@pytest.mark.system
+def test_each_extension_module_of_python_loads_with_debians_libraries(image: Path) -> None:
+    names = [file.name.partition(".")[0] for file in (image / rootfs.STDLIB / "lib-dynload").iterdir()]
+    assert {"_ssl", "_ctypes", "_decimal"} <= set(names)
+    assert inside(image, "/usr/bin/python3", "-B", "-c", LOAD, *names).stderr == ""
 
 
 @pytest.mark.system
@@ -107,18 +129,25 @@ def test_the_image_has_no_other_programs_and_no_setuid_or_world_writable_files(i
         assert stat.S_ISLNK(mode) or not mode & stat.S_IWOTH, path
 
 
+def list_conda_packages(image: Path) -> set[str]:
+    return {json.loads(file.read_bytes())["name"] for file in (image / "usr/conda-meta").iterdir()}
+
+
 def test_each_package_has_its_licence(image: Path) -> None:
     debian = [file.stem for file in (image / "var/lib/dpkg/status.d").glob("*.md5sums")]
     assert "libgcc-s1" in debian  # its folder is a link to that of another package
-    assert [name for name in debian if not (image / "usr/share/doc" / name / "copyright").is_file()] == []
-    assert (image / SITE / "crier_lb.egg-info/LICENSE").read_bytes() == (CHECKOUT / "LICENSE").read_bytes()
+    for name in (*debian, *list_conda_packages(image)):
+        assert (image / "usr/share/doc" / name / "copyright").read_bytes()
+    assert (image / SITE / "crier_lb.dist-info/LICENSE").read_bytes() == (CHECKOUT / "LICENSE").read_bytes()
 
 
-def test_the_main_packages_have_their_bytecode(image: Path) -> None:
+@pytest.mark.system
+def test_each_module_has_bytecode_for_the_images_python(image: Path) -> None:
     """The image is read-only at run time, so a module without bytecode would be compiled at every start."""
-    for path in (image / SITE).rglob("*.py"):
-        if path.relative_to(image / SITE).parts[0] in ("speaker", "allocator", "trio", "msgspec", "urllib3"):
-            assert (path.parent / "__pycache__" / f"{path.stem}.cpython-314.pyc").exists(), path
+    script = "import sys, importlib.util as u; print(sys.implementation.cache_tag, u.MAGIC_NUMBER.hex())"
+    tag, magic = inside(image, "/usr/bin/python3", "-B", "-c", script).stdout.split()
+    for path in (image / rootfs.STDLIB).rglob("*.py"):
+        assert (path.parent / "__pycache__" / f"{path.stem}.{tag}.pyc").read_bytes()[:4].hex() == magic
 
 
 def packages(file: str) -> dict[str, str]:
@@ -166,7 +195,8 @@ def test_the_bill_of_materials_is_complete(image: Path) -> None:
         if file.suffix != ".md5sums"
     }
     assert document["metadata"]["component"]["name"] == "crier-lb"
-    assert listed == (installed - {"crier-lb"}) | packages
+    assert listed == (installed - {"crier-lb"}) | packages | list_conda_packages(image)
+    assert "python" in listed
     assert all(component["version"] and component["purl"] for component in document["components"])
     assert all(component["licenses"] for component in document["components"] if "pypi" in component["purl"])
     again = subprocess.run(
@@ -180,7 +210,10 @@ def test_the_bill_of_materials_and_the_guide_name_each_changed_file(image: Path)
     components = json.loads((image / "usr/share/crier/sbom.cdx.json").read_bytes())["components"]
     properties = [(each["name"], each["value"]) for part in components for each in part.get("properties", ())]
     changed = {path for name, path in properties if name == "crier:changed"}
-    assert changed == {f"/{path}" for path in runpy.run_path(str(CHECKOUT / "hack" / "rootfs.py"))["EMPTIED"]}
+    stripped = {path for path in changed if (image / path[1:]).read_bytes().startswith(b"\x7fELF")}
+    assert "/usr/bin/python3.14" in stripped
+    changed -= stripped
+    assert changed == {f"/{path}" for path in rootfs.EMPTIED}
     assert ("crier:removed", f"/{SITE}/kubernetes/client/models") in properties
     assert ("crier:removed", "/usr/lib/python3.14/venv") in properties
     guide = (CHECKOUT / "docs/internals/building.md").read_text(encoding="utf-8")
@@ -202,5 +235,5 @@ def test_the_dockerfile_adds_nothing_to_the_tested_files() -> None:
 
 def test_the_docker_context_has_all_sources() -> None:
     kept = {line[1:] for line in (CHECKOUT / ".dockerignore").read_text().split() if line.startswith("!")}
-    ours = runpy.run_path(str(CHECKOUT / "hack" / "rootfs.py"))["OURS"]  # the packages that the build copies
-    assert kept >= {*ours, "hack", "setup.cfg", "constraints.txt", "pyproject.toml", "README.md", "LICENSE"}
+    assert kept >= set(rootfs.OURS)  # the packages that the build copies
+    assert kept >= {"hack", "setup.cfg", "constraints.txt", "pyproject.toml", "README.md", "LICENSE"}
