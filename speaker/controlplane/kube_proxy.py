@@ -41,14 +41,14 @@ async def _ask(path: str) -> State:
     return (await get_from_loopback(HEALTH_PORT, path)).state
 
 
-async def _awaits_first_sync(own_addresses: Iterable[str]) -> bool:
+async def _awaits_first_sync(own_addresses: Iterable[str], *, has_just_started: bool) -> bool:
     """Return True if kube-proxy's metrics show that it has written no rules yet.  `/healthz` says 200 then.
 
-    The time of the last sync is 0 or missing until then.  Return False for the metrics of another
-    program.
+    The time of the last sync is 0 or missing until then.  If its metrics cannot be read, a kube-proxy that
+    has just started gets the time until the next check.
     """
     text = await fetch_metrics(own_addresses)
-    return SYNC_METRICS in text and not _SYNCED.search(text)
+    return not _SYNCED.search(text) if SYNC_METRICS in text else has_just_started
 
 
 class KubeProxyWatch:
@@ -100,11 +100,14 @@ class KubeProxyWatch:
         # new connections (KEP-3836).
         is_leaving = state == "unhealthy" and await _ask("/livez") == "works"
         state = "works" if is_leaving else state
+        has_just_started = self._failures > 0 and not self.status.has_worked
         self._failures = 0 if state == "works" else self._failures + 1
         is_healthy = self._failures == 0 and not is_leaving
         # Read the large metrics only while kube-proxy is healthy, but not yet known to work.
         self._awaits_sync = (
-            is_healthy and not self.works and await _awaits_first_sync(self._list_own_addresses())
+            is_healthy
+            and not self.works
+            and await _awaits_first_sync(self._list_own_addresses(), has_just_started=has_just_started)
         )
         works = is_healthy and not self._awaits_sync
         # A few failures change nothing, because kube-proxy's rules stay in place.

@@ -133,6 +133,8 @@ WORKS, UNCONFIRMED, FAILED = (
 async def test_a_kube_proxy_that_never_ran_has_failed_until_it_starts(monkeypatch, autojump_clock):
     proxy = Watched(monkeypatch)
     assert await proxy.stay("absent", 10) == FAILED  # five checks, without the 30 s for a restart
+    # No metrics say when it has written its first rules, so it gets the time of one more check.
+    assert await proxy.stay("works", 2) == FAILED
     assert await proxy.stay("works", 2) == WORKS
 
 
