@@ -75,6 +75,11 @@ class Installation:
         """The file in which a speaker lists its routing rules, so that the next one can remove them."""
         return self.state_dir / f"{self.name}-{self.node}-return-path.json"
 
+    @property
+    def bgp_file(self) -> Path:
+        """The file in which a speaker tells the next one whether the node has announced routes."""
+        return self.state_dir / f"{self.name}-{self.node}-bgp"
+
     def list_other_state_files(self) -> list[Path]:
         """Return the state files of the other installations on this node."""
         return [

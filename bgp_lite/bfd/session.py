@@ -196,6 +196,11 @@ class Session:
         return self._remote_mult * max(self._rx_in_force, self._remote_min_tx)
 
     @property
+    def peer_detection_time(self) -> float:
+        """The peer's detection time for this end, which also depends on the peer's receive interval."""
+        return self.profile.detect_multiplier * max(self._desired_min_tx, self.remote_min_rx)
+
+    @property
     def _desired_min_tx(self) -> float:
         wanted = self.profile.transmit_interval
         return wanted if self.state is State.UP else max(wanted, SLOW_TX)

@@ -114,6 +114,8 @@ class ControlPlane:
             record=self._record_event,
             sessions_changed=self._send_bfd_peers,
             turns_changed=self._publish_node_facts,
+            replan=self._plan_due.set,
+            kube_proxy_works=lambda: self._kube_proxy.works,
             # Routes depend on whether other nodes can take over, and on whether kube-proxy knows a new pod.
             other_nodes=OtherNodesWatch(dataplane, self._find_persistent_peers, self._plan_due.set),
             new_pods=NewPods(dataplane.hello.node, self._plan_due.set),

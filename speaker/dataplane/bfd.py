@@ -219,4 +219,7 @@ def _state(session: _Session) -> BfdStatus:
         sent=running.sent if running is not None else 0,
         received=running.received if running is not None else 0,
         problem=running.explanation if running is not None else Explanation(session.problem),
+        peer_detection_time=(
+            running.session.peer_detection_time if running and running.session.state is State.UP else 0.0
+        ),
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 from msgspec.structs import replace
 
@@ -16,6 +16,7 @@ from crier.kube.model.node import Node
 
 SessionView: TypeAlias = SpeakerBgpSession
 """The state of one BGP session, as status pages and metrics show it."""
+ESTABLISHED: Final = "Established"
 
 
 def find_peers_that_keep_routes(peers: Sequence[BgpPeer], node: Node) -> tuple[BgpPeer, ...]:

@@ -35,6 +35,7 @@ class BfdChange(Struct, frozen=True):
     """Counters of the BFD session, by the last part of MetalLB's metric names."""
     problem: Explanation = field(default_factory=Explanation)
     """Why the session is not up; empty if it is, or if the reason is not known yet."""
+    peer_detection_time: float = 0.0
 
 
 class PeerBfd:
@@ -92,9 +93,8 @@ class PeerBfd:
             if key is not None and (state := states.get(key)) is not None:
                 if state.ups:
                     self._needs_multihop[peer] = state.multihop
-                changes.append(
-                    BfdChange(peer.name, state.state, key in failed, _counters(state), state.problem)
-                )
+                details = _counters(state), state.problem, state.peer_detection_time
+                changes.append(BfdChange(peer.name, state.state, key in failed, *details))
         return changes
 
     def _failed(self, key: Key, state: BfdStatus) -> bool:

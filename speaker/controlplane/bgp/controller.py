@@ -1,12 +1,13 @@
 """Runs BGP in the speaker's control plane: validates the configuration, plans routes, reports on sessions.
 
 The control plane calls `update` when a BGP object changes, and `replan` and then `report` for each new state
-of the cluster.  A backend, native or FRR, runs the sessions.  Two rules depend on the other nodes:
+of the cluster.  A backend, native or FRR, runs the sessions.  Three rules depend on the other nodes:
 
 - A new password needs a new session.  The nodes *renew* their sessions one after the other (`turns.py`), so
   that the routers always have a route.
 - If this node's kube-proxy is broken, the node cannot *serve*.  It withdraws each route that a healthy node,
   a *substitute*, announces too.
+- After a boot and in a new session, the routes that other nodes announce too may *wait* (`waits.py`).
 
 A cordoned node asks the routers to prefer the *alternatives*, the other nodes that announce its routes.
 
@@ -38,10 +39,11 @@ from crier.ops.containment import Failures
 from crier.ops.dicts import CopyOnWriteDict, find_changed_keys, set_or_remove
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.bgp import config
-from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodesWatch
+from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodes, OtherNodesWatch
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
-from speaker.controlplane.bgp.backend import BgpBackend, SessionView, find_peers_that_keep_routes
+from speaker.controlplane.bgp.backend import ESTABLISHED, BgpBackend, SessionView, find_peers_that_keep_routes
 from speaker.controlplane.bgp.bfd import PeerBfd
+from speaker.controlplane.bgp.boot_record import BootRecord
 from speaker.controlplane.bgp.config import ActiveBgpConfig, Fault
 from speaker.controlplane.bgp.native import NativeBackend
 from speaker.controlplane.bgp.new_pods import NewPods
@@ -49,16 +51,17 @@ from speaker.controlplane.bgp.routes import RoutePlanner, Routes
 from speaker.controlplane.bgp.service_routes import RouteDecision
 from speaker.controlplane.bgp.substitutes import Substitutes
 from speaker.controlplane.bgp.turns import RECHECK_INTERVAL, Turns, format_annotation, parse_annotation
+from speaker.controlplane.bgp.waits import Waits
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.l2.announced_services import Assigned, Withdrawn
 from speaker.controlplane.status import events
+from speaker.installation import Installation
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import BfdPeer, BfdStatuses
 from speaker.settings import BgpType, Settings
 
 log = logs.get(__name__)
 
-ESTABLISHED: Final = "Established"
 SETTLE_TIME: Final = {BgpType.NATIVE: 1.0, BgpType.FRR: 3.0, BgpType.FRR_K8S: 10.0}
 """Seconds for which a renewed session must be up before the next node renews its own.  FRR reports the end of
 a session late."""
@@ -77,6 +80,8 @@ class BgpController:
         record: Callable[[events.Event], None],
         sessions_changed: Callable[[], None],
         turns_changed: Callable[[], None],
+        replan: Callable[[], None],
+        kube_proxy_works: Callable[[], bool | None],
         other_nodes: OtherNodesWatch,
         new_pods: NewPods,
         failures: Failures,
@@ -84,13 +89,17 @@ class BgpController:
         """Create the backend that the settings select.
 
         `record` writes a Kubernetes Event.  `sessions_changed` is called when `sessions` has changed, and
-        `turns_changed` when `sessions_to_renew` has.
+        `turns_changed` when `sessions_to_renew` has.  `replan` asks for a new plan.
         """
         self._me = dataplane.hello.node
         self._dataplane = dataplane
         self._watches = watches
         self._other_nodes, self._new_pods = other_nodes, new_pods
         self._sessions_changed, self._on_renewals_changed = sessions_changed, turns_changed
+        self._request_plan, self._kube_proxy_works = replan, kube_proxy_works
+        self._boot = BootRecord(Installation.of(settings))
+        self._waits = Waits(has_booted=self._boot.has_booted, is_native=settings.bgp_type is BgpType.NATIVE)
+        self._wait_deadline_changed = Wakeup()
         self._turn_due = Wakeup()
         self._turns = Turns(
             self._me,
@@ -139,6 +148,7 @@ class BgpController:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.backend.run)
             nursery.start_soon(self._renew_sessions)
+            nursery.start_soon(self._end_waits)
             nursery.start_soon(self._other_nodes.run)
             nursery.start_soon(self._new_pods.run)
 
@@ -193,6 +203,8 @@ class BgpController:
         node = view.nodes.get(self._me, Node(name=self._me, leaving=True))
         self._node, self._configured_peers = node, self._config.active.peers_of(node)
         self._other_nodes.forget()  # stop polling them, unless this plan asks for alternatives again
+        self._choose_peers()
+        self._update_waits()
         routes = self._route_planner.plan(
             view,
             self._config.active,
@@ -200,9 +212,14 @@ class BgpController:
             lambda: self._find_alternatives(view),
             # `Local` Services whose first pod here is still unknown to kube-proxy.
             with_new_pod=self._new_pods.find_waiting(view) if self._configured_peers else frozenset(),
+            waiting_peers=frozenset(self._waits.by_peer),
         )
         self._store_routes(routes)
-        self._choose_peers()
+        if self._peers:
+            self._boot.write(waits=len(self._waits.by_peer) == len(self._peers))
+        if self._native is not None:
+            waits = self._waits.by_peer
+            self._native.incomplete = {name for name in routes.incomplete if waits[name].keeps_stale_routes}
         self.backend.apply(self._peers, self.routes.by_peer, node)
 
     def _store_routes(self, routes: Routes) -> None:
@@ -244,7 +261,37 @@ class BgpController:
 
     def _find_alternatives(self, view: ClusterView) -> Alternatives:
         """Return the nodes that would get this node's traffic, and which of them would reset connections."""
-        return Alternatives.read(self._other_nodes.read(), view.nodes, self._read_objects(), self._options)
+        others = self._other_nodes.read()
+        if not self._dataplane.knows_members:  # for a moment after the start
+            speakers = self._watches.speaker_nodes() - {self._me}
+            others = OtherNodes(working=speakers, serving=speakers, persistent=frozenset())
+        return Alternatives.read(others, view.nodes, self._read_objects(), self._options)
+
+    def _update_waits(self) -> bool:
+        """Decide which peers' routes wait.  Return whether that has changed."""
+        waits, dataplane = self._waits, self._dataplane
+        before, deadline = waits.by_peer, waits.next_deadline
+        # A node is listed there only while the kube-proxy of another node works.
+        is_behind_others = self._me in dataplane.availability.without_kube_proxy
+        waits.update(
+            self._peers,
+            self.backend.sessions(),
+            kube_proxy_works=bool(self._kube_proxy_works()),
+            others_have_kube_proxy=is_behind_others if dataplane.knows_members else None,
+            now=trio.current_time(),
+        )
+        if waits.next_deadline != deadline:
+            self._wait_deadline_changed.set()
+        if waits.by_peer != before:
+            log.info("bgp_waits_changed", until={name: each.value for name, each in waits.by_peer.items()})
+        return waits.by_peer != before
+
+    async def _end_waits(self) -> None:
+        """End each wait at its deadline.  Never returns."""
+        while True:
+            await self._wait_deadline_changed.wait(self._waits.next_deadline)
+            if self._update_waits():
+                self._request_plan()
 
     def handle_members(self) -> bool:
         """Read which nodes can serve.  Return True if the routes must be planned again."""
@@ -259,9 +306,11 @@ class BgpController:
             self._substitute_nodes = frozenset(
                 name for name in nodes.reachable or () if nodes.check_serving(name).can_serve
             )
-        return self._substitute_nodes != before
+        return self._update_waits() or bool(self._waits.by_peer) or self._substitute_nodes != before
 
     def _on_sessions(self) -> None:
+        if self._update_waits():
+            self._request_plan()
         self._turn_due.set()
         self._sessions_changed()
         self._report_sent()
@@ -320,7 +369,8 @@ class BgpController:
 
     def _report_sent(self) -> None:
         """Write the Event for each Service whose routes a session carries for the first time."""
-        for service in self._announced.take_sent(self.backend.sessions()):
+        complete = [each for each in self.backend.sessions() if each.peer not in self.routes.incomplete]
+        for service in self._announced.take_sent(complete):
             self._record(events.assigned(service, self._me, "bgp"))
 
     @property
@@ -357,10 +407,18 @@ class BgpController:
     def sessions(self) -> Sequence[SessionView]:
         """The state of all sessions.  `held` says why a session still has its old settings."""
         held = self._turns.why_held
+        waits = {
+            name: each.value for name, each in self._waits.by_peer.items() if name in self.routes.incomplete
+        }
         profiles = ((peer.name, peer.bfd) for peer in self._peers if peer.bfd)
         detection_ms = {name: bfd.transmit_interval * bfd.detect_multiplier for name, bfd in profiles}
         return [
-            replace(view, held=held.get(view.peer, ""), bfd_time=detection_ms.get(view.peer, 0) / 1000)
+            replace(
+                view,
+                held=held.get(view.peer, ""),
+                waits_until=waits.get(view.peer, ""),
+                bfd_time=view.bfd_time or detection_ms.get(view.peer, 0) / 1000,
+            )
             for view in self.backend.sessions()
         ]
 

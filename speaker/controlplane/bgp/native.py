@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -43,6 +43,8 @@ class NativeBackend:
         self._rng = rng
         self._sessions: dict[str, PeerSession] = {}
         self._meds: Mapping[str, int] = {}
+        self.incomplete: Container[str] = ()
+        """The peers whose routes in the next `apply` are incomplete, so that they get no end-of-RIB yet."""
         self._nursery: trio.Nursery | None = None
         self._closing = False
         self._leaving = False
@@ -73,6 +75,7 @@ class NativeBackend:
                 self._end(session, None if _keeps_routes(session.peer, peer) else Cease.CONFIG_CHANGE)
                 # The successor waits for the old session's end, and inherits its counters.
                 self._begin(session.successor(peer, peer_routes))
+            self._sessions[name].set_complete(is_complete=name not in self.incomplete)
         self.set_meds(self._meds)
         self._changed()
 

@@ -68,6 +68,7 @@ class PeerSession:
     """The previous session with the same router.  It must end first, or the connections would collide."""
     ended: trio.Event = field(default_factory=trio.Event)
     _med: int | None = None
+    _is_complete: bool = True
     _driver: Driver | None = None
     _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
@@ -114,6 +115,7 @@ class PeerSession:
                 continue
             session = Session(config, rng=self.rng)
             session.rib.replace(self.routes)
+            session.rib.is_complete = self._is_complete
             session.set_med(self._med)
             # The last two callbacks: all routes were sent, and an unnumbered peer's address was found.
             self._driver = Driver(session, self._on_state, self.changed, self.changed)
@@ -152,6 +154,13 @@ class PeerSession:
         before, self._med = self._med, med
         if med != before and self._driver is not None:
             self._driver.perform(self._driver.session.set_med(med))
+
+    def set_complete(self, *, is_complete: bool) -> None:
+        """Say whether `routes` are all routes.  Only then does the session send its end-of-RIB."""
+        before, self._is_complete = self._is_complete, is_complete
+        if is_complete != before and self._driver is not None:
+            self._driver.session.rib.is_complete = is_complete
+            self._driver.send_changes()
 
     async def flush(self) -> None:
         if self._driver is not None:
@@ -227,6 +236,7 @@ class PeerSession:
             bfd=(self.bfd.state or "Down") if peer.bfd is not None else "",
             bfd_error=str(bfd_problem),
             bfd_parts=bfd_problem,
+            bfd_time=self.bfd.peer_detection_time if peer.bfd is not None else 0.0,
             counters={**self._counters(), **self.bfd.counters},
         )
         return with_error(view, (session and session.explain_withheld()) or self.last_error)

@@ -6,6 +6,9 @@ and merges the routes of Services that share a prefix.  A `Path` is the BGP attr
 A node that is cordoned, or has only terminating pods of a `Local` Service, should get no new connections.
 So it *depreferences* the route: it adds GRACEFUL_SHUTDOWN (RFC 8326) and prepends its AS.  It does that only
 if other nodes, the `Alternatives`, can take the traffic without resetting open connections.
+
+A peer whose routes wait (`waits.py`) gets only those that no other node announces to its router.  The others
+are *withheld*.  They stay in the decisions, like the routes for a session that is down.
 """
 
 from __future__ import annotations
@@ -53,6 +56,8 @@ class Routes:
     """The routes for each peer, by the peer's name."""
     decisions: CopyOnWriteDict[str, RouteDecision] = field(default_factory=CopyOnWriteDict)
     """The decisions by `namespace/name`, without Services of another loadBalancerClass."""
+    incomplete: frozenset[str] = frozenset()
+    """The peers from which routes are withheld."""
 
 
 class _PlannedService(Struct, frozen=True):
@@ -83,6 +88,7 @@ class RoutePlanner:
         self._services_of_prefix: dict[Prefix, tuple[str, ...]] = {}
         """The Services that share each prefix, sorted."""
         self._depreferenced = _DepreferencedServices(builder.peers, self._options, self._boundary)
+        self._withheld = _WithheldServices(builder.peers, self._options, self._boundary)
         self._tables = {peer.name: RouteTable() for peer in builder.peers}
         self._last = Routes()
 
@@ -93,6 +99,8 @@ class RoutePlanner:
         substitutes: Substitutes = NO_SUBSTITUTES,
         find_alternatives: Callable[[], Alternatives] = Alternatives,
         with_new_pod: AbstractSet[str] = frozenset(),
+        *,
+        waiting_peers: AbstractSet[str] = frozenset(),
     ) -> Routes:
         """Return the routes for the present state of the cluster.
 
@@ -100,7 +108,8 @@ class RoutePlanner:
         path of these Services, and their communities if these fit into one UPDATE.  `substitutes` lists other
         nodes while this node's kube-proxy is broken: a Service that one of them announces gets no route here.
         `with_new_pod`: the Services whose pod this node's kube-proxy does not know yet.  `find_alternatives`
-        is called only while there is such a Service, or one that this node should depreference.
+        is called only while there is such a Service, one that this node should depreference, or a peer in
+        `waiting_peers`.
         """
         node = view.nodes.get(self._me, Node(name=self._me))
         last_planned = self._services  # a reset replaces this mapping
@@ -116,7 +125,9 @@ class RoutePlanner:
         for key in keys:
             if key in to_replan or self._has_changed(key, view):
                 self._plan_service(key, view, last_planned.get(key), decisions, changed_prefixes)
-        for key in self._depreferenced.update(node, self._services, keys, view, find_alternatives):
+        toggled = self._depreferenced.update(node, self._services, keys, view, find_alternatives)
+        toggled |= self._withheld.update(waiting_peers, self._services, keys, view, find_alternatives)
+        for key in toggled:
             if key in self._services:
                 changed_prefixes |= self._services[key].routes.prefixes
         if not everything_changed and not decisions and not changed_prefixes:
@@ -127,7 +138,8 @@ class RoutePlanner:
         if decisions:
             all_decisions = all_decisions.copy()
             apply_changes(all_decisions, decisions)
-        self._last = Routes(dict(self._tables), all_decisions)
+        incomplete = frozenset(name for name, keys in self._withheld.keys.items() if keys)
+        self._last = Routes(dict(self._tables), all_decisions, incomplete)
         return self._last
 
     def _reset_if_inputs_changed(
@@ -216,7 +228,7 @@ class RoutePlanner:
         for prefix in changed_prefixes:
             path: Path | None = None
             keys = self._services_of_prefix.get(prefix, ())
-            for key in keys:
+            for key in () if self._withheld.keys[peer.name].issuperset(keys) else keys:
                 service_path = self._services[key].routes.find_path(peer.name, prefix)
                 merged = path if service_path is None else merge_paths(path, service_path)
                 if merged is not None and fits_into_message(merged):
@@ -298,6 +310,52 @@ class _DepreferencedServices:
                 longer if not internal and fits_into_message(longer) else marked
             )
         return self._path_cache[path, internal]
+
+
+class _WithheldServices:
+    """Tracks the Services that a waiting peer does not get yet, because another node announces them."""
+
+    def __init__(self, peers: Iterable[BgpPeer], options: ServiceOptions, boundary: Boundary) -> None:
+        self._options, self._boundary = options, boundary
+        self._routers = {peer.name: peer.router for peer in peers}
+        self.keys: dict[str, set[str]] = {name: set() for name in self._routers}
+        """The Services by the name of the peer."""
+        self._waiting_peers: AbstractSet[str] = frozenset()
+        self._others = NO_SUBSTITUTES
+
+    def update(
+        self,
+        waiting_peers: AbstractSet[str],
+        services: Mapping[str, _PlannedService],
+        changed: Iterable[str],
+        view: ClusterView,
+        find_alternatives: Callable[[], Alternatives],
+    ) -> set[str]:
+        """Review the `changed` Services.  Return all that have entered or left `keys`."""
+        others = find_alternatives().staying if waiting_peers else NO_SUBSTITUTES
+        to_review = set(changed)
+        if (waiting_peers, others) != (self._waiting_peers, self._others):
+            self._waiting_peers, self._others = waiting_peers, others
+            to_review.update(services)
+        toggled: set[str] = set()
+        for name, keys in self.keys.items():
+            before, after = keys & to_review, set()
+            for key in to_review & services.keys() if name in waiting_peers else ():
+                with self._boundary.contain(key):
+                    if self._is_announced_by_others(services[key], view, name):
+                        after.add(key)
+            keys.symmetric_difference_update(before ^ after)
+            toggled |= before ^ after
+        return toggled
+
+    def _is_announced_by_others(self, planned: _PlannedService, view: ClusterView, peer: str) -> bool:
+        service, slices = planned.service, planned.slices
+        if planned.decision is None or peer not in planned.decision.peers:
+            return False
+        located = _find_addresses_and_pool(service, view, self._options)
+        is_local = find_nodes_allowed_by_endpoints(service, slices) is not None
+        only_on = find_ready_nodes(slices) if is_local else None
+        return bool(located and self._others.any_announces(service, *located, only_on, self._routers[peer]))
 
 
 def _find_addresses_and_pool(

@@ -69,6 +69,7 @@ def settings(node: str = "iris1", *flags: str, port: int | None = None) -> Setti
             "METALLB_NAMESPACE": SPACE,
             "METALLB_ML_BIND_ADDR": f"192.0.2.{node[-1]}",
             "METALLB_ML_LABELS": "app=metallb,component=speaker",
+            "CRIER_STATE_DIR": "/nonexistent",  # the default is a directory of this machine
         },
     )
 

@@ -534,7 +534,8 @@ def _add_states(
     view = msgspec.structs.replace(view, withheld=withheld, sent=bgp.sent, counters=dict(bgp.counters))
     if bfd is None:
         return view
-    return msgspec.structs.replace(view, bfd=bfd.state, counters={**bgp.counters, **bfd.counters})
+    counters = {**bgp.counters, **bfd.counters}
+    return msgspec.structs.replace(view, bfd=bfd.state, bfd_time=bfd.peer_detection_time, counters=counters)
 
 
 def _explain_withheld(view: SessionView) -> Explanation | str:

@@ -78,6 +78,8 @@ class BfdState:
 
     state: str
     counters: Mapping[str, int] = field(default_factory=lambda: MappingProxyType({}))
+    peer_detection_time: float = 0.0
+    """Seconds of silence after which the router ends the session; 0 if that is unknown."""
 
 
 def decode_neighbors(text: str) -> dict[Key, NeighborState]:
@@ -103,7 +105,9 @@ def decode_bfd(peers: str, counters: str) -> dict[str, BfdState]:
         session = _object(entry)
         address, interface = _text(session, "peer"), _text(session, "interface")
         state = BFD_STATES.get(_text(session, "status"), "Down")
-        states[address] = BfdState(state, counts.get((address, interface), {}))
+        interval = max(_number(session, "transmit-interval"), _number(session, "remote-receive-interval"))
+        detection_time = interval * _number(session, "detect-multiplier") / 1000 if state == "Up" else 0.0
+        states[address] = BfdState(state, counts.get((address, interface), {}), detection_time)
         if interface:
             # An unnumbered peer is known by its interface, so that is a key, too.
             states.setdefault(interface, states[address])

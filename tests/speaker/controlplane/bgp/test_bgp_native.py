@@ -146,6 +146,24 @@ async def test_a_peer_that_stays_the_same_keeps_its_session() -> None:
         assert len(router.connections) == 1
 
 
+async def test_the_end_of_rib_follows_the_last_route() -> None:
+    """At the end-of-RIB, a router with graceful restart removes the routes that it has not got again."""
+
+    def list_updates() -> list[Update]:
+        return [each for each in router.connections[0] if isinstance(each, Update)]
+
+    async with running() as (backend, router):
+        backend.incomplete = {"tor"}
+        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        backend.incomplete = ()
+        backend.apply([peer(port=router.port)], {"tor": {**WEB_ROUTE, DB: Path()}}, NODE)
+        await until(
+            lambda: router.prefixes() == {WEB, DB} and any(each.end_of_rib for each in list_updates())
+        )
+        assert [each.announced for each in list_updates()] == [(WEB,), (DB,), ()]
+
+
 async def test_flush_waits_for_the_updates_but_not_for_a_session_that_is_down(monkeypatch):
     monkeypatch.setattr("bgp_lite.driver.peer.FLUSH_TIMEOUT", math.inf)
     async with running() as (backend, router):
