@@ -20,7 +20,7 @@ from typing import Final
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.bgp_routes import planned_peers
 from crier.diagnosis.causes import Causes
-from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
+from crier.diagnosis.checks.bgp_failover import describe_bgp_failover, explain_missing_speakers
 from crier.diagnosis.checks.client.bridges import suspect_bridge
 from crier.diagnosis.checks.egress import describe_egress_without_pod, has_egress_but_no_pod
 from crier.diagnosis.checks.return_path import (
@@ -113,7 +113,8 @@ class ServicePath:
         self.serving = {node for vip in self.vips for node in (*vip.answering, *vip.serving_nodes)}
         """The nodes that get the packets."""
         self._subjects = {subject, *make_subjects("Address", *self.addresses)}
-        self.findings = self._select_findings_on_path(findings)
+        missing_speakers = explain_missing_speakers(survey, self._planned_peers)
+        self.findings = [*self._select_findings_on_path(findings), *missing_speakers]
         """The results of checks about the Service, its addresses and the nodes on its path."""
 
     @property

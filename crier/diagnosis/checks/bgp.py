@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from bgp_lite.errors import Explanation
-from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
+from crier.diagnosis.bgp_routes import ESTABLISHED, describe_wait, session_problem
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.scales import Severity
@@ -46,9 +46,15 @@ def sessions(survey: Survey) -> Iterator[Finding]:
     """Report BGP sessions that are down, lack routes, or still run with the old settings of their BGPPeer."""
     faults = [*_find_failed(survey), *_find_delayed_changes(survey)]
     count = sum(1 for _ in _find_sessions(survey))
-    if count and not faults:
+    waits = [
+        (node, Finding("note", describe_wait(session), grade="seen"))
+        for node, session in _find_sessions(survey)
+        if session.waits_until and session.state == ESTABLISHED
+    ]
+    if count and not faults and not waits:
         yield Finding("ok", f"{count} sessions are up, and all routes were sent")
     yield from faults
+    yield from merge_findings("Node", waits)
     yield from _find_held_down(survey)
 
 

@@ -1,8 +1,8 @@
 """Says for how long routers would send traffic to a dead node, and how to shorten that.
 
-A router drops a dead node's routes after BGP's hold time, or sooner with BFD.  With *failover by gossip*,
-which an annotation of the BGPPeer turns on, the speakers notice the death themselves.  The surviving ones
-then lower the MED of their routes, so that the router prefers them.
+`bgp_outage.py` computes that time.  With *failover by gossip*, which an annotation of the BGPPeer turns on,
+the speakers notice a death themselves.  The surviving ones then lower the MED of their routes, so that the
+router prefers them.
 
 Only `crier doctor` and `crier why` call this: `crier status` should not remind users each time of an option
 that they have left off.  A finding's grade is `seen` if it was observed, and `follows` if the configuration
@@ -15,11 +15,14 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
+from crier.diagnosis.bgp_outage import Outage, find_outage
 from crier.diagnosis.bgp_routes import ESTABLISHED
-from crier.diagnosis.finding import Finding, merge_findings
+from crier.diagnosis.checks.nodes import advise_checking_kubelet
+from crier.diagnosis.checks.survey import Survey
+from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import SpeakerBgpSession
+from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerDocument
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bgppeer import BgpPeer, PeerAsn, read_bgp_peers
 from crier.ops.remedies import Remedy, kubectl
@@ -46,18 +49,52 @@ def describe_bgp_failover(
         peer = peers.by_name[session.peer]
         comparable_nodes[peer.router, peer.asn].add(node)
     findings: dict[str, Finding] = {}
-    # A peer's first hint stays, and a later `ok` replaces an earlier one.  Sessions with failover by gossip
-    # come first, so that the longer time of a session with only BFD is the one that remains.
-    for _, session in sorted(sessions, key=lambda pair: not pair[1].med):
+    longest: dict[str, float] = {}
+    for _, session in sessions:
         peer = peers.by_name[session.peer]
-        if peer.name not in findings or findings[peer.name].severity == "ok":
-            can_be_outbid = len(comparable_nodes[peer.router, peer.asn]) > 1
-            findings[peer.name] = _describe(session, peers, can_be_outbid=can_be_outbid)
+        can_be_outbid = len(comparable_nodes[peer.router, peer.asn]) > 1
+        outage = peers.find_outage(session, can_be_outbid=can_be_outbid)
+        if outage.seconds > longest.get(peer.name, 0):
+            longest[peer.name] = outage.seconds
+            findings[peer.name] = _describe(session, outage, peers, can_be_outbid=can_be_outbid)
     yield from merge_findings("BGPPeer", sorted(findings.items()))
     yield from merge_findings("BGPPeer", _find_mixes(peers, findings))
     yield from _find_missing_persistence(
         cluster, {node for node, each in sessions if each.peer in peers.annotated}
     )
+
+
+def explain_missing_speakers(
+    survey: Survey, peers_of_node: Mapping[str, Collection[str]]
+) -> Iterator[Finding]:
+    """Yield the nodes that have announced a Service, and whose speaker no longer runs.
+
+    Such a finding explains why the node serves no connections, better than a guess at its firewall.
+    """
+    peers = _Peers(survey.cluster)
+    # The missing speaker's sessions were like those of the other nodes.
+    sessions = {session.peer: session for _, session in _list_established(survey.cluster, peers_of_node)}
+    for node in survey.nodes:
+        names = peers.by_name.keys() & peers_of_node.get(node.name, ())
+        if not names or node.responding or node.reachable_for or not node.asked:
+            continue
+        outage = max(
+            peers.find_outage(sessions.get(name, SpeakerBgpSession(name)), can_be_outbid=True)
+            for name in names
+        )
+        is_working = node.away and not node.hung  # as in an upgrade
+        yield Finding(
+            "note" if is_working else "warning",
+            "its speaker does not run, so it cannot withdraw the node's routes",
+            advise_checking_kubelet(node.name),
+            make_subjects("Node", node.name),
+            grade="seen",
+            about=node.name,
+            evidence=f"a dead node gets its share of the traffic {outage}",
+            check=StepName.BGP,
+            explains=Symptom.PORT_FAILS
+            | (Symptom.NONE if is_working or outage.is_fast else Symptom.CLIENTS_FAIL),
+        )
 
 
 class _Peers:
@@ -72,6 +109,18 @@ class _Peers:
         self._unannotated: dict[PeerAsn, list[str]] = defaultdict(list)
         for name in sorted(self.by_name.keys() - self.annotated):
             self._unannotated[_find_router_asn(self.by_name[name])].append(name)
+        self._gossip_delay = max(map(_find_gossip_delay, cluster.speaker_reports.values()), default=0.0)
+
+    def find_outage(self, session: SpeakerBgpSession, *, can_be_outbid: bool) -> Outage:
+        peer = self.by_name[session.peer]
+        # Only with failover by gossip do the routes have a MED.
+        has_gossip_failover = can_be_outbid and session.med and not session.failover_problem
+        return find_outage(
+            hold_time=peer.hold_time,
+            graceful_restart=peer.graceful_restart,
+            bfd_time=session.bfd_time if session.bfd == "Up" else None,
+            gossip_delay=self._gossip_delay if has_gossip_failover else None,
+        )
 
     def list_unannotated_of_same_as(self, name: str) -> list[str]:
         """Return the BGPPeers without the annotation whose routers may be in the same AS as this one's."""
@@ -93,6 +142,12 @@ class _Peers:
         )
 
 
+def _find_gossip_delay(document: SpeakerDocument) -> float:
+    """Return the seconds for which a speaker waits before an outbid, because that would reset connections."""
+    has_persistence = document.keeping.enabled and not document.keeping.problem
+    return 0.0 if has_persistence and not document.dataplane.awaited_nodes else document.dataplane.hiccup_time
+
+
 def _find_router_asn(peer: BgpPeer) -> PeerAsn:
     return peer.asn if peer.is_internal else peer.peer_asn
 
@@ -107,20 +162,10 @@ def _list_established(
                 yield node, session
 
 
-def _describe(session: SpeakerBgpSession, peers: _Peers, *, can_be_outbid: bool) -> Finding:
-    peer = peers.by_name[session.peer]
-    # Only with failover by gossip do the routes have a MED.
-    if can_be_outbid and session.med and not session.failover_problem:
-        text = (
-            f"{OUTAGE} for less than a second (failover by gossip), if the router compares the MED; "
-            "without connection persistence, for the hiccup time"
-        )
+def _describe(session: SpeakerBgpSession, outage: Outage, peers: _Peers, *, can_be_outbid: bool) -> Finding:
+    peer, text = peers.by_name[session.peer], f"{OUTAGE} {outage}"
+    if outage.is_fast:
         return Finding("ok", text, check=StepName.BGP_FAILOVER)
-    if session.bfd == "Up" and session.bfd_time:
-        return Finding("ok", f"{OUTAGE} for {session.bfd_time:g} s (BFD)", check=StepName.BGP_FAILOVER)
-    if session.bfd == "Up":
-        return Finding("ok", f"{OUTAGE} until BFD notices it", check=StepName.BGP_FAILOVER)
-    text = f"{OUTAGE} for up to {peer.hold_time} s, the hold time" if peer.hold_time else f"{OUTAGE} for ever"
     if not can_be_outbid:
         evidence = (
             "failover by gossip cannot help: no other node has a session with this router from the same AS"

@@ -56,6 +56,8 @@ def routes_back(survey: Survey) -> Iterator[Finding]:
     # subnet needs no route in the main table.
     subnets = survey.cluster.gateway_subnets
     in_layer2 = [vip for vip in survey.vips if vip.candidates and not is_within(vip.address, subnets)]
+    # Clients reach a VIP that BGP announces too by its route, so it needs no subnet.
+    in_layer2 = [vip for vip in in_layer2 if "bgp" not in vip.protocols]
     for best_routes, vips in _group_by_routes(survey, in_layer2):
         nodes, addresses = _find_affected(vips, _find_nodes_without_route(survey, vips, best_routes))
         if addresses:
@@ -187,6 +189,21 @@ def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
                 grade="follows",
                 explains=Symptom.CLIENTS_FAIL | Symptom.NO_ARP_REPLY,
             )
+
+
+@check("routed-pools", needs=["hosts"])
+def routed_in_layer2(survey: Survey) -> Iterator[Finding]:
+    """Note routed VIPs that an L2Advertisement selects too, as one without `ipAddressPools` does."""
+    routed = [vip for vip in survey.vips if vip.candidates and "bgp" in vip.protocols]
+    groups = _group_by_routes(survey, routed)
+    off_subnet = (vip for routes, vips in groups if not any(map(_is_lan, routes.values())) for vip in vips)
+    if pools := {vip.pool for vip in off_subnet}:
+        text = (
+            f"an L2Advertisement also selects the routed pool {short_list(sorted(pools))}; "
+            "that does not help clients, because the pool is in no subnet of the nodes"
+        )
+        addresses = (vip.address for vip in routed if vip.pool in pools)
+        yield Finding("note", text, subjects=make_subjects("Address", *addresses), grade="follows")
 
 
 @check("subnets", ok="no VIP has a special meaning in its subnet", needs=["hosts"])

@@ -16,14 +16,15 @@ import pytest
 from msgspec import structs
 
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
+from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import KeepingStatus, SpeakerBgpSession
+from crier.inspect.speaker_documents import DataPlaneStatus, KeepingStatus, SpeakerBgpSession
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bgppeer import BgpPeerObject
 from tests.crier.diagnosis.builders import with_sessions
-from tests.crier_cli.builders import cluster
+from tests.crier_cli.builders import change_documents, cluster
 
 WORKING = KeepingStatus(enabled=True)
 
@@ -67,8 +68,8 @@ def routed(annotation: str = "false", hold_time: str | None = None, **second: An
         (routed(), "hint", "for up to 90 s, the hold time"),
         (routed(hold_time="0s"), "hint", "for ever"),
         (routed(hold_time="9s", bfd="Down", bfd_time=0.15), "hint", "for up to 9 s"),
-        (routed(bfd="Up", bfd_time=0.15), "ok", "for 0.15 s (BFD)"),
-        (routed("true", med=5), "ok", "for less than a second (failover by gossip)"),
+        (routed(bfd="Up", bfd_time=1.5), "ok", "for up to 1.6 s (BFD)"),
+        (routed("true", med=5), "ok", "for up to 1 s (failover by gossip)"),
         # Switched on, but the other sessions report no MED.
         (routed("true"), "hint", "the speaker gives no reason"),
         (routed("true", med=5, failover_problem="the reason"), "hint", "is not in effect: the reason"),
@@ -116,6 +117,35 @@ def test_failover_by_gossip_without_persistence_is_reported(keeping: KeepingStat
     _, finding = describe_bgp_failover(with_persistence(routed("true", med=5), keeping))
     assert (finding.state, finding.about) == ("warn", "iris1, iris2, iris3")
     assert len(list(describe_bgp_failover(with_persistence(routed(), keeping)))) == 1
+
+
+@pytest.mark.parametrize(
+    ("session", "words"),
+    [
+        ({}, "for up to 129 s, the hold time plus 120 s of graceful restart"),
+        ({"bfd": "Up", "bfd_time": 3.0}, "for up to 3.1 s (BFD)"),
+        ({"med": 5}, "for up to 1 s (failover by gossip)"),
+        ({"med": 5, "bfd": "Up", "bfd_time": 3.0}, "for up to 1 s (failover by gossip)"),
+    ],
+)
+def test_graceful_restart_prolongs_only_the_hold_time(session: dict[str, Any], words: str) -> None:
+    state = replace(routed(**session), peers=(peer(holdTime="9s", enableGracefulRestart=True),))
+    (finding,) = describe_bgp_failover(state)
+    assert words in finding.text
+
+
+def test_without_persistence_failover_by_gossip_takes_the_hiccup_time_longer() -> None:
+    state = change_documents(routed("true", med=5), dataplane=lambda _: DataPlaneStatus(hiccup_time=2.0))
+    assert "for up to 1 s" in next(describe_bgp_failover(state)).text
+    assert "for up to 3 s" in next(describe_bgp_failover(with_persistence(state, KeepingStatus()))).text
+
+
+def test_doctor_names_the_routes_that_wait() -> None:
+    state = routed(waits_until="BFD is up")
+    (finding,) = (each for each in diagnose(state) if each.check == "bgp")
+    assert (finding.severity, finding.about) == ("note", "iris2, iris3")
+    assert finding.text == "the routes for tor wait until BFD is up"
+    assert [vip.bgp_nodes for vip in vip_lines(state)] == [("iris1",)]
 
 
 def test_status_names_the_nodes_that_stay_outbid() -> None:

@@ -24,7 +24,7 @@ from crier.diagnosis.checks.client.next_hop import ACCEPT_ONE_DIRECTION
 from crier.diagnosis.checks.return_path import find_attached_interfaces
 from crier.diagnosis.checks.vip.serving_nodes import NO_LISTENER
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, step_finding
-from crier.diagnosis.observer import find_internal_ips
+from crier.diagnosis.observer import find_internal_ips, is_off_subnet
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
@@ -40,6 +40,13 @@ LOCAL_CAUSES: Final = (
     f"an old MAC address, a route or a firewall on {THIS_MACHINE}",
     f"the node's route back to {THIS_MACHINE}",
 )
+REFUSED_ROUTE: Final = "the router may refuse its BGP route, as FRR does without an import policy"
+LOOK_AT_ROUTER: Final = Remedy("look for the route on the router, whose import policy can refuse it")
+
+
+def is_reached_by_route(cluster: ClusterState, vip: VipLine) -> bool:
+    """Return whether clients need a VIP's BGP route, because no node replies to ARP in its subnet."""
+    return vip.is_bgp_only or (bool(vip.bgp_nodes) and is_off_subnet(cluster, vip.address))
 
 
 class FailureExplainer:
@@ -113,6 +120,10 @@ class FailureExplainer:
         doubt = "" if any(each.accepted for each in local.connections) else location.doubt
         if doubt and not refusal and (nodes := self._find_without_route(location.source)):
             return _explain_no_route_back(fault, nodes, location.source)
+        # BGP does not say whether a router accepts a route, and the SYNs of nodes pass no router.
+        is_unreached = not (refusal or serves_clients or any(each.accepted for each in local.connections))
+        if is_unreached and serves_nodes and is_reached_by_route(self._cluster, self._vip):
+            return _blame_router(fault, doubt)
         # The SYNs of nodes pass no router.  So only real clients show that a client can have a route.
         if doubt and not serves_clients:
             return _make_inconclusive_failure(f"{_compare_with('nodes')}; {doubt}" if serves_nodes else doubt)
@@ -230,6 +241,20 @@ def check_stalled_clients(vip: VipLine, ports: Sequence[PortClients]) -> Iterato
 
 def _compare_with(senders: str) -> str:
     return f"other {senders} get replies, so the fault lies between {THIS_MACHINE} and the LAN"
+
+
+def _blame_router(fault: Finding, doubt: str) -> Finding:
+    """Return the step for a routed VIP that only the nodes reach."""
+    if doubt:
+        evidence = f"other nodes get replies, but not through a router; {THIS_MACHINE} may lack a route, too"
+        return replace(_make_inconclusive_failure(REFUSED_ROUTE), evidence=evidence, remedy=LOOK_AT_ROUTER)
+    return replace(
+        fault,
+        remedy=LOOK_AT_ROUTER,
+        symptom=Symptom.CLIENTS_FAIL,
+        evidence=_compare_with("nodes"),
+        causes=(REFUSED_ROUTE, "a firewall of the router", *LOCAL_CAUSES),
+    )
 
 
 def _blame_way_to_lan(fault: Finding, location: ClientLocation, *, serves_clients: bool) -> Finding:
