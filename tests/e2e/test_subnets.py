@@ -124,9 +124,11 @@ def make_services() -> Iterator[PoolService]:
 
 
 def subnet_of(address: str) -> str:
-    return next(
+    """Return the name of an address's subnet; "" if it is in neither."""
+    found = (
         name for name, networks in NETWORKS.items() if any(ip_address(address) in each for each in networks)
     )
+    return next(found, "")
 
 
 @dataclass(slots=True)
@@ -167,8 +169,9 @@ class Lab:
         for node, text in self.published().items():
             for entry in filter(None, text.split(",")):
                 network, _, interface = entry.partition("=")
-                if interface != "-":  # this entry only says that no interface in the subnet works
-                    found[subnet_of(network.partition("/")[0])].add((node, interface))
+                # "-" says that no interface in the subnet works.  A node may list its other subnets, too.
+                if interface != "-" and (subnet := subnet_of(network.partition("/")[0])):
+                    found[subnet].add((node, interface))
         return found
 
     async def places(self) -> dict[str, set[tuple[str, str]]] | None:
