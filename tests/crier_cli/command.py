@@ -30,7 +30,12 @@ CLUSTER_SUBCOMMANDS = (
 )
 TIMEOUT = "30"
 """Timeout of each request in seconds.  It is long, because only an overloaded machine needs it."""
-ARGUMENTS = {"why": ["web"], "simulate": ["fail", "iris1"], "drain": ["iris1"], "undrain": ["iris1"]}
+ARGUMENTS = {
+    "why": ["web"],
+    "simulate": ["fail", "iris1"],
+    "drain": ["iris1"],
+    "undrain": ["iris1", "--speaker-timeout=0.1"],
+}
 
 
 @dataclass(frozen=True, slots=True)
