@@ -47,13 +47,13 @@ test-system: setup  ## the tests with real programs: API server, Helm, routers, 
 test-all: setup  ## test, test-extended and test-system
 	@$(PY) hack/tests.py test,extended,system $(ARGS)
 
-test-kernels:  ## the BPF program on all of Debian's kernels, also for arm64; part of test-system and test-long
+test-kernels:  ## the BPF program on all of Debian's kernels, also for arm64; part of test-long
 	@hack/setup.sh long
 	@$(PY) -m pytest -q -n0 -rP -m "system or not system" tests/e2e/kernels $(ARGS)
 
-test-long:  ## hours: new seeds, mutants, old releases, all kernels and Pythons, the newest Kubernetes, random faults, bench/; PARTS=... selects some
+test-long:  ## hours: further and new seeds, variants, mutants, old releases, all kernels and Pythons, the newest Kubernetes, random faults, bench/; PARTS=... selects some
 	@hack/setup.sh long
-	@hack/long.sh "$(or $(PARTS),seeds mutants marked)" $(ARGS)
+	@hack/long.sh "$(or $(PARTS),extended seeds mutants marked)" $(ARGS)
 
 test-cluster: setup  ## install, test, update and uninstall Crier on the cluster of KUBECONFIG; IMAGE=... names the image
 	@CRIER_TEST_CLUSTER=yes $(PY) -m pytest -n0 -x $(if $(ARGS),$(ARGS),tests/e2e/cluster)

@@ -40,6 +40,16 @@ jobs:
           init-shell: none
       - run: micromamba create --yes --prefix /opt/python --channel conda-forge "python=$(cat .python-version)"
       - run: ln -s /opt/python/bin/python3* /usr/local/bin/
+      - name: Keep the Go programs that the system tests build
+        if: matrix.command == '.ci/run system'
+        uses: actions/cache@v6
+        with:
+          path: |
+            ~/.cache/crier-ci/crier/peers
+            ~/.cache/crier-ci/crier/tools
+          # Each program has its version or a hash of its sources in its name, so an older cache does no harm.
+          key: go-programs-${{ hashFiles('**/*.go', '**/*.mod', 'lab/comparison/metallb.py', 'tests/manifests/helm.py') }}
+          restore-keys: go-programs-
       - run: ${{ matrix.command }}
   command:
     name: the command on ${{ matrix.system }}
