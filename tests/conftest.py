@@ -51,13 +51,15 @@ settings.load_profile("seeded")
 os.environ["CRIER_NO_CLIENT_TEST"] = "1"
 
 LABS: Final = (
-    *("e2e/routed", "e2e/test_demo", "e2e/migration", "e2e/test_", "e2e/dynamic_pools", "e2e/image"),
-    *("e2e/dead_nodes", "e2e/switches", "e2e/drill", "e2e/applications", "crier_cli/test_lan"),
-    *("e2e/interop", "bgp_lite"),
+    *("e2e/routed", "e2e/migration", "e2e/dead_nodes", "e2e/applications", "e2e/drill", "e2e/switches"),
+    *("crier_cli/test_lan", "e2e/image", "e2e/test_", "e2e/dynamic_pools", "bgp_lite", "e2e/interop"),
 )
 """The paths at the front of the queue, the longest tests first."""
-WITHOUT_TIMERS: Final = ("e2e/installers", "e2e/kernels", "e2e/differential", "manifests")
-"""The paths at the back of the queue, from its end.  These tests use the CPU time that the labs leave.
+WITHOUT_CLUSTERS: Final = (
+    *("crier_cli", "speaker/dataplane", "hack", "e2e/differential", "e2e/installers", "allocator"),
+    *("speaker", "manifests", "e2e/kernels"),
+)
+"""The paths of system tests at the back of the queue, from its end, the longest tests first.
 
 Workers take tests from both ends (tests/tools/suite.py), and so finish together with the short ones between.
 """
@@ -90,13 +92,20 @@ def _programs_of(item: pytest.Item) -> set[tuple[str, ...]]:
     return {(name, chosen[name]) if name in chosen else (name,) for name in names}
 
 
+def _rank_at_the_back(item: pytest.Item) -> list[bool]:
+    is_system = item.get_closest_marker("system") is not None
+    return [is_system and item.nodeid.startswith(f"tests/{start}") for start in WITHOUT_CLUSTERS]
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Give the marker `system` to the tests whose fixtures need programs, and order the queue."""
+    """Mark the tests whose fixtures need programs as `system`, and their further cases as `long`.  Sort."""
     for item in items:
         if _programs_of(item) or item.get_closest_marker("long"):
             item.add_marker("system")
-    items.sort(key=lambda item: [item.nodeid.startswith(f"tests/{start}") for start in WITHOUT_TIMERS])
+        if item.get_closest_marker("system") and item.get_closest_marker("extended"):
+            item.add_marker("long")
+    items.sort(key=_rank_at_the_back)
     items.sort(key=lambda item: [not item.nodeid.startswith(f"tests/{start}") for start in LABS])
 
 

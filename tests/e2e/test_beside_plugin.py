@@ -109,7 +109,7 @@ async def upgrade(client: Client) -> None:
         pytest.param(
             PluginSettings("tc", "before", health=True), False, id="tc-before", marks=pytest.mark.long
         ),
-        pytest.param(PluginSettings("tc", "after"), True, id="tc-after"),
+        pytest.param(PluginSettings("tc", "after"), True, id="tc-after", marks=pytest.mark.long),
     ],
 )
 async def test_connections_survive_beside_the_plugin(plugin: PluginSettings, balance: bool) -> None:

@@ -30,6 +30,7 @@ import pytest
 from lab.demo.report import SCENARIOS, STORY
 from lab.host import run_directory
 from tests.e2e.lab import CRIER, DEMO_SECONDS, demo, left_of, read_until, run_demo, run_of, sweep, vips
+from tests.tools.extended import extended
 from tests.tools.waiting import PATIENCE, eventually
 
 pytestmark = pytest.mark.system
@@ -64,10 +65,12 @@ def _check(report: dict[str, Any], *, services: int) -> None:
             assert vip["gratuitous_ms"] is not None, "the successor announced itself"
 
 
+@pytest.mark.long
 def test_vips_leave_a_node_that_stops_forwarding(tmp_path: Path) -> None:
     _check(run_demo(tmp_path, "--scenario", "no-forwarding"), services=2)
 
 
+@pytest.mark.long
 def test_all_scenarios_on_three_nodes(tmp_path: Path) -> None:
     report = run_demo(tmp_path, "--scenario", "all")
     assert report["nodes"] == 3
@@ -79,6 +82,7 @@ def test_all_scenarios_on_three_nodes(tmp_path: Path) -> None:
     assert len(list(picture.iter("{http://www.w3.org/2000/svg}rect"))) > 20
 
 
+@pytest.mark.long
 def test_the_default_scenarios_reset_connections_only_at_the_power_off(tmp_path: Path) -> None:
     report = run_demo(tmp_path, "--record", str(tmp_path / "demo.svg"))
     assert [scenario["name"] for scenario in report["scenarios"]] == list(STORY)
@@ -97,6 +101,7 @@ def test_without_privileges_it_fails_over_in_a_user_namespace(tmp_path):
     assert "`sudo make demo` adds BPF" in done.stdout
 
 
+@pytest.mark.long
 def test_a_server_outside_sees_the_address_while_the_owner_fails(tmp_path: Path) -> None:
     (scenario,) = run_demo(tmp_path, "--scenario", "egress", "--services", "web")["scenarios"]
     off, back = scenario["outgoing"], scenario["afterwards"]["outgoing"]
@@ -106,6 +111,7 @@ def test_a_server_outside_sees_the_address_while_the_owner_fails(tmp_path: Path)
 
 
 @pytest.mark.alone  # two clusters with real-time priority leave no CPU time to other tests
+@pytest.mark.long
 def test_the_comparison_runs_the_same_scenarios_with_metallb(tmp_path: Path) -> None:
     report = run_demo(tmp_path, "--compare=metallb", "--services=web", "--scenario=power-off,return,drain")
     theirs = json.loads((tmp_path / "metallb/report.json").read_text(encoding="utf-8"))
@@ -117,6 +123,7 @@ def test_the_comparison_runs_the_same_scenarios_with_metallb(tmp_path: Path) -> 
     assert drain["node"] not in {vip["to"] for vip in drain["vips"]}
 
 
+@pytest.mark.long
 def test_keys_cause_faults_in_a_terminal(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     termios.tcsetwinsize(theirs, (24, 80))
@@ -174,6 +181,7 @@ def test_ten_nodes(tmp_path: Path) -> None:
     _check(report, services=3)
 
 
+@pytest.mark.long
 def test_two_nodes_another_port_and_only_ipv6(tmp_path: Path) -> None:
     arguments = "--nodes=2", "--gossip-port=17946", "--services=web6", "--scenario=kill,power-off"
     report = run_demo(tmp_path, *arguments)
@@ -185,6 +193,7 @@ def test_two_nodes_another_port_and_only_ipv6(tmp_path: Path) -> None:
     ("router", "services", "name", "flags"),
     [("frr", "web,web6", "power-off", ()), ("bird", "dual", "partition", ("--no-bfd",))],
 )
+@pytest.mark.long
 def test_behind_a_router(
     tmp_path: Path, router: str, services: str, name: str, flags: tuple[str, ...]
 ) -> None:
@@ -201,7 +210,7 @@ def test_behind_a_router(
     assert scenario["node"] not in {vip["to"] for vip in scenario["vips"]}
 
 
-@pytest.mark.parametrize("moment", ["a LAN of", "the Kubernetes API", "speakers on", "kill -9"])
+@pytest.mark.parametrize("moment", ["a LAN of", "the Kubernetes API", "speakers on", extended("kill -9")])
 def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, moment: str) -> None:
     with demo(tmp_path, "--nodes", "2", "--scenario", "kill", "--services", "web") as process:
         run = run_of(process)
@@ -213,6 +222,7 @@ def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, moment: str) -> None
         assert left_of(run, processes) == []
 
 
+@pytest.mark.long
 def test_a_killed_demo_is_cleaned_up_by_the_next(tmp_path: Path) -> None:
     with demo(tmp_path, "--nodes", "2", "--scenario", "kill", "--services", "web") as process:
         run = run_of(process)
@@ -232,6 +242,7 @@ def test_a_killed_demo_is_cleaned_up_by_the_next(tmp_path: Path) -> None:
         assert left_of(run, processes) == []
 
 
+@pytest.mark.long
 def test_a_kept_lan_works_until_it_is_removed(tmp_path: Path) -> None:
     with demo(tmp_path, "--nodes", "2", "--scenario", "kill", "--services", "web", "--keep") as process:
         run = run_of(process)

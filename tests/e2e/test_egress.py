@@ -180,6 +180,7 @@ def test_the_death_of_the_owner_ends_only_the_connections_of_its_own_pods(lab):
     assert lab.check(calls) == first
 
 
+@pytest.mark.long
 def test_pods_keep_the_address_without_the_api_server(lab):
     lab.move("node-1")
     pods = lab.start_pods()
@@ -266,6 +267,7 @@ def test_a_pod_behind_another_address_of_its_node_sees_the_pod(lab):
             assert answer.address == pod.addresses[0]
 
 
+@pytest.mark.long
 def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
     old, new = releases.programs(releases.RELEASES[-1], tmp_path), lab.cluster.programs  # what speakers run
     lab.cleanup.callback(setattr, lab.cluster, "programs", new)
@@ -289,6 +291,7 @@ def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
             answers |= lab.check(lab.open_calls([pod], 3))
 
 
+@pytest.mark.long
 def test_new_connections_work_while_the_owners_new_speaker_is_held_back(lab, tmp_path):
     """The owner's BPF program forwards replies by source port, and learns no new ports without a speaker."""
     new = lab.cluster.programs
@@ -339,6 +342,7 @@ def test_a_nodes_first_pod_connects_while_the_owner_has_no_speaker(lab, has_pod)
     assert lab.check(list(answers)) == answers
 
 
+@pytest.mark.long
 def test_a_new_speaker_inherits_ports_that_the_owner_has_missed(lab):
     """The speaker before it has claimed them just as the owner's speaker stopped."""
     owner = lab.settle()
@@ -358,6 +362,7 @@ def test_a_new_speaker_inherits_ports_that_the_owner_has_missed(lab):
     lab.check(lab.open_calls([pod], 3))
 
 
+@pytest.mark.long
 def test_nothing_stays_without_the_annotation_or_the_flag(lab):
     pods = lab.start_pods(NODES[:2])
     assert [lab.has_rules(node) for node in NODES] == [True, True, False]

@@ -19,7 +19,7 @@ from speaker.features.persistence.kernel.layout import FlowKey
 from tests.e2e.senders import MAIL, open_senders
 from tests.tools.waiting import eventually
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.long
 
 
 def test_old_conntrack_entries_hide_no_bypass():

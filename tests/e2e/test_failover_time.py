@@ -14,7 +14,7 @@ from lab.services import CATALOGUE
 from tests.e2e.lab import remove_cluster
 from tests.tools.waiting import eventually
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.long
 
 
 async def read_timeouts(cluster):

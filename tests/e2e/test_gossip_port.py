@@ -12,7 +12,7 @@ from lab.host import netns
 from tests.e2e.probed_cluster import Lab, open_lab, until_moved
 from tests.tools.waiting import eventually
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.long
 
 OLD, NEW = 7946, 7950
 

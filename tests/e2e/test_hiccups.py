@@ -20,6 +20,7 @@ from lab.lan import Lan
 from lab.switches.guarded import GuardedLan
 from lab.wires import fill_queue
 from tests.e2e.lab import remove_cluster
+from tests.tools.extended import extended
 from tests.tools.waiting import eventually, wait_until
 
 pytestmark = pytest.mark.system
@@ -81,7 +82,9 @@ class TestLayer2:
             yield opened
 
     @pytest.mark.parametrize("event", [pause, full_queue])
-    @pytest.mark.parametrize("variables", [{}, {"CRIER_BALANCE": "true"}], ids=["plain", "balance"])
+    @pytest.mark.parametrize(
+        "variables", [pytest.param({}, id="plain"), extended({"CRIER_BALANCE": "true"}, name="balance")]
+    )
     def test_sessions_have_their_pod_and_source_again(self, cluster, variables, event):
         start_anew(cluster, PATIENT | variables)
         check_harmless(cluster, event)
@@ -97,8 +100,10 @@ class TestLayer2:
 class TestWhereAMoveWouldResetConnections:
     @pytest.fixture(
         scope="class",
-        params=[{"variables": PATIENT | WITHOUT_PERSISTENCE}, {"lan": GuardedLan}],
-        ids=["no-persistence", "source-filter"],
+        params=[
+            extended({"variables": PATIENT | WITHOUT_PERSISTENCE}, name="no-persistence"),
+            pytest.param({"lan": GuardedLan}, id="source-filter"),
+        ],
     )
     @classmethod
     def cluster(cls, request):
@@ -131,6 +136,7 @@ def test_with_the_default_times_a_loose_cable_never_moves_the_vip_of_an_only_pod
         assert cluster.count_unready_pods() == 0
 
 
+@pytest.mark.long
 class TestBgp:
     @pytest.fixture(scope="class")
     @classmethod
@@ -138,7 +144,7 @@ class TestBgp:
         with open_cluster(router="bird", bgp_failover="gossip") as opened:
             yield opened
 
-    @pytest.mark.parametrize("event", [pause, full_queue])
+    @pytest.mark.parametrize("event", [pause, extended(full_queue)])
     def test_sessions_have_their_pod_and_source_again(self, cluster, event):
         start_anew(cluster, PATIENT)
         check_harmless(cluster, event)

@@ -18,7 +18,7 @@ from lab.host.process import descendants
 from tests.e2e.probed_cluster import Lab, open_lab
 from tests.tools.waiting import PATIENCE, until
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.long
 
 DURATION = 3.0
 """Seconds for which each fault lasts.  Speakers report a dead node after half a second."""

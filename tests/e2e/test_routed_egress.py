@@ -12,7 +12,7 @@ import pytest
 from tests.e2e.senders import MAIL, NODES, open_senders
 from tests.tools.waiting import wait_until
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.long
 
 
 def test_flows_have_the_address_and_survive_when_a_node_withdraws_and_joins():

@@ -26,7 +26,7 @@ from tests.e2e.migration import releases
 from tests.e2e.senders import FAMILIES, MAIL, NODES, open_senders
 from tests.tools.waiting import PATIENCE, eventually, wait_until
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.long
 
 GATEWAYS = "172.30.0.1/24, fd00:c71e:7::1/64"
 MANAGEMENT = ("172.31.0.1", "fd00:c71e:8::1")  # the same router in the fabric: the nodes' default gateway

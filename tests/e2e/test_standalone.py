@@ -206,6 +206,7 @@ async def test_the_vip_moves_to_a_machine_that_works() -> None:
 
 
 @pytest.mark.alone
+@pytest.mark.long
 async def test_a_flapping_machine_loses_the_vip_and_does_not_take_it_back_in_between() -> None:
     async with machines() as lab:
         for node in NODES:
@@ -235,6 +236,7 @@ async def test_ipv6_and_a_lost_carrier() -> None:
         assert "Directory listing" in lab.curl("client", f"http://[{VIP6}]:8080/")
 
 
+@pytest.mark.long
 async def test_the_address_moves_to_a_bridge_as_with_some_cni_plugins() -> None:
     async with machines() as lab:
         lab.speakers.start("node-1", CHECK)
@@ -250,6 +252,7 @@ async def test_the_address_moves_to_a_bridge_as_with_some_cni_plugins() -> None:
         assert "Directory listing" in lab.curl("client", f"http://{VIP4}:8080/")
 
 
+@pytest.mark.long
 async def test_an_address_of_another_host_and_a_wrong_key() -> None:
     """A speaker takes no VIP for which an unknown host replies to ARP, such as a peer with another key."""
     async with machines() as lab:
@@ -279,6 +282,7 @@ async def test_another_program_on_the_machine_of_a_speaker_keeps_its_address() -
         await lab.until_held("node-1", "node-2")
 
 
+@pytest.mark.long
 async def test_each_vip_is_announced_on_the_interface_of_its_subnet() -> None:
     """eth1 is a second interface in the first LAN, and eth2 is in another LAN."""
     async with machines() as lab:
@@ -328,6 +332,7 @@ async def test_a_standby_that_starts_touches_nothing_and_says_why_its_check_fail
         assert (failed["level"], failed["why"]) == ("warn", "exit status 1: ill")
 
 
+@pytest.mark.long
 async def test_a_rolling_update_and_the_way_back_keep_one_owner(tmp_path: Path) -> None:
     earlier = releases.programs(releases.RELEASES[-1], tmp_path).speaker
     async with machines() as lab:

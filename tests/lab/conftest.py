@@ -123,7 +123,7 @@ def _starter(kind: str, request: pytest.FixtureRequest) -> AbstractContextManage
     return _embedded() if kind == "embedded" else _kube(request.getfixturevalue("kube_programs"))
 
 
-@pytest.fixture(scope="package", params=KINDS)
+@pytest.fixture(scope="package", params=["embedded", pytest.param("kube", marks=pytest.mark.long)])
 def api_server(request: pytest.FixtureRequest) -> Iterator[ApiServer]:
     """Yield the API server that all contract tests share.  Each test has its own Kubernetes namespace."""
     with _starter(request.param, request) as server:

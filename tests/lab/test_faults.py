@@ -111,6 +111,7 @@ def test_the_command_of_a_remedy_runs_on_the_node_that_it_names(stage: Stage) ->
 
 
 @pytest.mark.system
+@pytest.mark.long
 def test_the_command_of_a_remedy_edits_the_object_that_it_names(stage: Stage) -> None:
     here = Stage(stage.cluster)
     here.remedy = Remedy("correct it", "kubectl -n metallb-system edit ipaddresspool lan")

@@ -235,6 +235,7 @@ def test_frozen_processes_stand_still_and_go_on(tmp_path: Path) -> None:
 
 @pytest.mark.netns
 @pytest.mark.system
+@pytest.mark.long
 def test_a_paused_host_answers_everything_afterwards(tmp_path: Path) -> None:
     """As in a live migration, the switch holds the host's frames during `pause`."""
     with open_lan(tmp_path, 2, fabric=True) as (lan, _, processes):

@@ -23,6 +23,7 @@ def read_qdisc(lan):
 
 
 @pytest.mark.system
+@pytest.mark.long
 def test_a_transfer_fills_the_queue_and_leaves_an_ordinary_link(tmp_path):
     with open_lan(tmp_path) as (lan, _, _), ThreadPoolExecutor(1) as pool:
         lan.limit_frames()

@@ -78,6 +78,7 @@ def test_a_datagram_would_leave_a_trace(site, stack):
 
 
 @pytest.mark.parametrize("is_cordoned", [False, True], ids=["plain", "cordoned"])
+@pytest.mark.variants
 def test_sessions_survive_an_upgrade_and_vips_stay_with_their_pods(site, stack, sessions, is_cordoned):
     pods_node = site.pods[DATABASE][0].node
     if is_cordoned:
@@ -92,6 +93,7 @@ def test_sessions_survive_an_upgrade_and_vips_stay_with_their_pods(site, stack, 
     site.use(sessions)
 
 
+@pytest.mark.long
 def test_sessions_survive_when_a_cordon_moves_their_vips_to_a_second_pod(site, stack, sessions):
     node = site.pods[DATABASE][0].node
     for server in MOVABLE:
@@ -105,6 +107,7 @@ def test_sessions_survive_when_a_cordon_moves_their_vips_to_a_second_pod(site, s
     site.use(sessions)
 
 
+@pytest.mark.long
 def test_clients_that_reconnect_at_once_to_a_replaced_pod_keep_their_sessions(site, stack):
     node = site.find_other_node(*(pod.node for [pod] in site.pods.values()))
     sessions, before = [], [site.find_responders(server) for server in SERVERS]

@@ -37,7 +37,7 @@ CONFIGURATIONS = {
     **{f"iptables-{name}": (IPTABLES, *flags) for name, flags in DETECTIONS.items()},
     "iptables-other-mark": (IPTABLES, CLUSTER_CIDR, "--iptables-masquerade-bit=12"),
 }
-IN_CI = (*(f"nftables-{name}" for name in DETECTIONS), "iptables-other-mark", "iptables-masquerade-all")
+IN_CI = ("nftables-cluster-cidr", "iptables-masquerade-all")
 RUNS = [
     pytest.param(name, number, marks=() if number == 0 and name in IN_CI else pytest.mark.long)
     for number in range(4)

@@ -28,7 +28,7 @@ from tests.e2e.differential.generator import NAMESPACES
 from tests.tools.shared_api import at_rest
 from tests.tools.waiting import eventually, until
 
-SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))]
+SEEDS = range(20)
 STEPS, POOL = 50, "metallb.io/address-pool"
 REVERT = "Reverting an edit of the pools restores the addresses"
 RESERVED = "Another Service waits that long"
@@ -234,6 +234,7 @@ class History:
 
 @pytest.mark.parametrize("metallb_programs", [metallb.VERSION], indirect=True)
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.long
 async def test_each_service_is_in_the_same_pool_as_with_metallb(kube, writer, metallb_programs, seed):
     access = from_kubeconfig(str(kube.kubeconfig))
     cluster, counts = Cluster(Api(Transport(access)), access), Counter()

@@ -18,7 +18,7 @@ from tests.e2e.differential.controllers import create_service, run_metallb
 from tests.e2e.differential.generator import NAMESPACES
 from tests.tools.shared_api import at_rest
 
-SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20))]
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))]
 
 
 def draw_pools(rng):

@@ -238,6 +238,7 @@ def list_objects(kube):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.long
 async def test_status_0_precedes_no_loss_in_a_helm_upgrade(
     kube, writer, helm_program, tmp_path, monkeypatch, seed
 ):

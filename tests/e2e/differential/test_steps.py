@@ -209,6 +209,7 @@ def test_manifests_keep_all_own_settings(user, flags):
     assert "^wg.*" in user.get("configmap/metallb-excludel2")["data"]["excludel2.yaml"]
 
 
+@pytest.mark.long
 def test_the_objects_of_an_argo_cd_application_are_named_and_no_secret_is_read(user, monkeypatch):
     text = (source(metallb.VERSION) / "config/manifests/metallb-frr-k8s.yaml").read_text()
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "mine"}, "data": {"a": "c2VjcmV0"}}
@@ -236,6 +237,7 @@ def test_the_objects_of_an_argo_cd_application_are_named_and_no_secret_is_read(u
     assert not any(b"c2VjcmV0" in each for each in responses)
 
 
+@pytest.mark.long
 def test_a_webhook_configuration_with_the_name_of_early_versions_is_deleted(user):
     """MetalLB 0.13.3, which the addon of MicroK8s installs up to 1.32, has this name."""
     name = "validating-webhook-configuration"

@@ -48,6 +48,7 @@ from tests.tools.waiting import eventually, until
 
 FIRST_SEED = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 FIXED_SEEDS, NEW_SEEDS = range(20), range(FIRST_SEED + 20, FIRST_SEED + 200)
+QUICK_SEEDS = FIXED_SEEDS[:5]
 COMPATIBILITY = " ".join(
     (Path(__file__).parents[3] / "docs/reference/metallb-differences.md").read_text().split()
 )
@@ -154,7 +155,7 @@ def list_clusters():
     """Yield each seed with the version of its speakers.  The controller always has the newest version."""
     for seed in (*FIXED_SEEDS, *NEW_SEEDS):
         version = generate(seed).version
-        is_quick = seed in FIXED_SEEDS and version == metallb.VERSION  # another one takes minutes to build
+        is_quick = seed in QUICK_SEEDS and version == metallb.VERSION  # another one takes minutes to build
         yield pytest.param(seed, version, marks=() if is_quick else pytest.mark.long)
 
 

@@ -26,7 +26,7 @@ from tests.e2e.dynamic_pools.radvd import start_radvd
 from tests.e2e.migration import releases
 from tests.tools.waiting import until
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.long
 
 SERVERS = ["dnsmasq", *(pytest.param(kind, marks=pytest.mark.long) for kind in ("kea", "isc", "udhcpd"))]
 
@@ -82,7 +82,6 @@ async def test_a_service_keeps_its_lease_until_it_is_deleted(kind):
         await until(lambda: server.has_released(address, lease["mac"]))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["dnsmasq", "kea", "isc", "udhcpd"])
 async def test_a_lease_outlasts_a_server_that_is_down_and_forgets_and_ends_with_the_pool(kind):
     async with open_home(2) as home:
@@ -126,7 +125,6 @@ async def test_a_server_on_the_node_of_the_dhcp_client_grants_and_releases_a_lea
         await until(lambda: server.has_released(address, lease["mac"]))
 
 
-@pytest.mark.long
 async def test_a_service_skips_each_address_of_another_host():
     async with open_home(2) as home:
         for number in (120, 121):
@@ -137,7 +135,6 @@ async def test_a_service_skips_each_address_of_another_host():
         await home.wait_until_served("shop", "172.30.0.122")
 
 
-@pytest.mark.long
 async def test_a_rollback_and_an_update_keep_the_addresses(tmp_path):
     async with open_home(2) as home:
         for name in ("client", *home.lan.nodes):

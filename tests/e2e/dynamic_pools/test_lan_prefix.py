@@ -16,7 +16,7 @@ from tests.e2e.dynamic_pools.home import Home, open_home
 from tests.e2e.dynamic_pools.radvd import configure_radvd, start_radvd
 from tests.tools.waiting import until
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.long
 
 
 async def wait_for_prefix(home: Home, prefix: str, suffixes: dict[str, str]) -> None:

@@ -28,6 +28,7 @@ def read_variables(site, kind):
 
 
 @pytest.mark.parametrize(("tool", "name"), [(ClientSide, "memberlist"), (Helm3, "metallb-memberlist")])
+@pytest.mark.variants
 def test_a_rotation_changes_the_key_that_the_speakers_mount(site, tool, name):
     tool(site).install()
     volumes = read_pod_spec(site, "DaemonSet")["volumes"]
@@ -45,6 +46,7 @@ def test_a_rotation_changes_the_key_that_the_speakers_mount(site, tool, name):
 
 
 @pytest.mark.parametrize("tool", [ClientSide, Helm3])
+@pytest.mark.variants
 def test_the_steps_without_a_chart_value_find_the_speakers(site, tool):
     tool(site).install()
     site.run(find_block(MIGRATING, "minReadySeconds"))

@@ -33,19 +33,16 @@ from tests.e2e.installers.tools import (
     README_POOL,
     TOOLS,
     ClientSide,  # kubectl apply
+    Helm3,
     Helm4,
     HelmRelease,  # as Flux runs Helm
     Metallb,
     ServerSide,  # as Flux applies manifests
-    Template,  # as Argo CD renders the chart
 )
 from tests.e2e.migration import releases
 
 STARTS = (Metallb(), Metallb(mode="native"), Metallb("0.14.9", "frr"), Metallb("0.13.12", "frr"))
-QUICK = {
-    *((tool, Metallb()) for tool in (Helm4, HelmRelease, ServerSide, Template)),
-    (ClientSide, Metallb("0.14.9", "frr")),  # has sidecars, which the migration must remove
-}
+QUICK = {(Helm4, Metallb())}
 """The migrations without the marker `long`."""
 MIGRATIONS = [
     pytest.param("current", tool, start, marks=() if (tool, start) in QUICK else pytest.mark.long)
@@ -60,10 +57,8 @@ MIGRATIONS += [
     if start.mode == "frr" or (start.mode == "native" and tool in (ClientSide, ServerSide))
 ]
 INSTALLATIONS = [
-    pytest.param(tool, marks=pytest.mark.long if tool in (Helm4, ServerSide, Template) else ())
-    for tool in TOOLS
+    pytest.param(tool, marks=() if tool in (Helm3, ClientSide) else pytest.mark.long) for tool in TOOLS
 ]
-"""Each `long` tool runs nearly the same commands as another one, and has a migration in `QUICK`."""
 UNPREPARED = {
     Helm4: "kubectl patch crd",
     HelmRelease: "kubectl patch crd",

@@ -6,6 +6,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.e2e.interop.cluster import MESSAGE_SECONDS, departures, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer
@@ -13,6 +15,7 @@ from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import gather
 
 
+@pytest.mark.variants
 @in_parallel(go=MODULE_FILES)
 async def test_name_conflict_is_reported(programs: Programs, go: str) -> None:
     async with open_cluster(programs, {}) as cluster:

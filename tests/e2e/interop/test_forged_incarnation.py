@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import socket
 
+import pytest
 import trio
 
 from memberlist.wire import codec
@@ -42,6 +43,7 @@ def forge(kind: str, about: Peer, to: list[Peer]) -> None:
 
 
 # Runs for each kind and IP family.  These cases take turns with the versions of hashicorp/memberlist.
+@pytest.mark.variants
 @in_parallel(kind=("alive", "suspect", "dead"), ipv6=(False, True), in_turn={"go": MODULE_FILES})
 async def test_the_cluster_heals(programs: Programs, go: str, kind: str, ipv6: bool) -> None:
     """Soon all members have the victim's own metadata again, and later changes of it."""

@@ -25,6 +25,7 @@ ROUND_OF_PROBES: Final = 3
 """Number of probes that each member finishes before the next change of the key."""
 
 
+@pytest.mark.variants
 @in_parallel(go=MODULE_FILES)
 async def test_key_rotation_under_load(programs: Programs, go: str) -> None:
     async with open_cluster(programs, {"secret_key": KEY_128, "logs": True}) as cluster:

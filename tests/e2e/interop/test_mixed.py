@@ -29,6 +29,7 @@ async def test_mixed_cluster(programs: Programs, go: str, wire: Wire) -> None:
     not Path("/proc/net/if_inet6").exists() or " lo\n" not in Path("/proc/net/if_inet6").read_text(),
     reason="this machine has no IPv6 loopback: enable it with sysctl net.ipv6.conf.lo.disable_ipv6=0",
 )
+@pytest.mark.variants
 @in_parallel(go=MODULE_FILES)
 async def test_mixed_cluster_over_ipv6(programs: Programs, go: str) -> None:
     async with open_cluster(programs, {"logs": True}, ipv6=True) as cluster:

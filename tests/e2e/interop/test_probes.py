@@ -12,6 +12,8 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final
 
+import pytest
+
 from memberlist.wire.messages import Ping
 from memberlist.wire.packet import Wire as Packets
 from tests.e2e.interop.cluster import departures, open_cluster
@@ -31,6 +33,7 @@ ONLY_RELAYS: Final[dict[str, Any]] = {
 }  # fmt: skip
 
 
+@pytest.mark.variants
 @in_parallel(go=MODULE_FILES)
 async def test_our_members_relay_pings(programs: Programs, go: str) -> None:
     """Check that two Go members without a direct connection stay alive through our members."""
@@ -42,6 +45,7 @@ async def test_our_members_relay_pings(programs: Programs, go: str) -> None:
         check_few_suspicions((first, second, third, fourth))
 
 
+@pytest.mark.variants
 @in_parallel(go=MODULE_FILES)
 async def test_go_members_relay_our_pings(programs: Programs, go: str) -> None:
     """Check that one of our members and a Go member stay alive through another Go member."""
@@ -53,6 +57,7 @@ async def test_go_members_relay_our_pings(programs: Programs, go: str) -> None:
         check_few_suspicions((deaf, relay, ours))
 
 
+@pytest.mark.variants
 @in_parallel(go=MODULE_FILES)
 async def test_tcp_pings_keep_a_member_without_udp_alive(programs: Programs, go: str) -> None:
     async with open_cluster(programs, {"settings": LONG_WAY, "logs": True, "capture": True}) as cluster:

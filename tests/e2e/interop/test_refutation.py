@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from functools import partial
 
+import pytest
+
 from tests.e2e.interop.cluster import CRASH_SECONDS, departures, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer
@@ -19,6 +21,7 @@ from tests.e2e.interop.story import gather
 PATIENT = {"settings": {"SuspicionMult": 10}, "logs": True}
 
 
+@pytest.mark.variants
 @in_parallel(go=MODULE_FILES)
 async def test_go_member_refutes_our_suspicion(programs: Programs, go: str) -> None:
     async with open_cluster(programs, PATIENT) as cluster:
@@ -33,6 +36,7 @@ async def test_go_member_refutes_our_suspicion(programs: Programs, go: str) -> N
             assert departures(peer) == []
 
 
+@pytest.mark.variants
 @in_parallel(go=MODULE_FILES)
 async def test_our_member_refutes_a_go_suspicion(programs: Programs, go: str) -> None:
     async with open_cluster(programs, PATIENT) as cluster:

@@ -12,6 +12,8 @@ import itertools
 from dataclasses import dataclass
 from typing import Any, Final
 
+import pytest
+
 from tests.e2e.interop.cluster import KEY_256, PLAIN, all_alive, departures, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.stage import Programs, in_parallel
@@ -60,6 +62,7 @@ async def test_members_of_two_consecutive_steps_work_together(programs: Programs
         assert not any(departures(peer) for peer in peers)
 
 
+@pytest.mark.variants
 @in_parallel(go=MODULE_FILES)
 async def test_all_members_read_the_older_encryption_of_protocol_version_1(programs: Programs, go: str):
     async with open_cluster(programs, {"secret_key": KEY_256}) as cluster:

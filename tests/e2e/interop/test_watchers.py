@@ -7,6 +7,8 @@ restarts the victim.
 
 from __future__ import annotations
 
+import pytest
+
 from tests.e2e.interop.cluster import CRASH_SECONDS, Cluster, marks, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer
@@ -14,6 +16,7 @@ from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import come_back, gather
 
 
+@pytest.mark.variants
 @in_parallel(go=MODULE_FILES)
 async def test_our_members_report_a_crash_as_unreachable_before_swim_declares_it_dead(
     programs: Programs, go: str

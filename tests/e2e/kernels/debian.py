@@ -108,7 +108,7 @@ def fetch_complete(progress: Callable[[str], None], series: str) -> Kernel:
 
 def fetch_some(progress: Callable[[str], None], *names: str) -> None:
     """Download these kernels; without a name, those of `make test-system`."""
-    for name in names or (OLDEST, WITHOUT_BTF, TOO_OLD):
+    for name in names or (WITHOUT_BTF,):
         fetch(progress, name)
 
 

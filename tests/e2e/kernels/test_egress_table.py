@@ -6,7 +6,7 @@ import pytest
 
 from tests.e2e.kernels import debian, machine, pytest_guest
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 TESTS = "tests/speaker/features/egress/test_kernel.py"
 
@@ -16,12 +16,6 @@ def ram_disk(tmp_path_factory):
     return pytest_guest.pack([TESTS], tmp_path_factory.mktemp("egress"))
 
 
-@pytest.mark.parametrize(
-    "series",
-    [
-        debian.OLDEST,
-        *(pytest.param(each, marks=pytest.mark.long) for each in (*debian.LONG_TERM, debian.NEWEST)),
-    ],
-)
+@pytest.mark.parametrize("series", [debian.OLDEST, *debian.LONG_TERM, debian.NEWEST])
 def test_the_egress_table_works(series, ram_disk, progress):
     assert machine.boot(debian.fetch(progress, series), ram_disk) == {"exit_status": 0}

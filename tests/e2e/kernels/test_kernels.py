@@ -61,15 +61,10 @@ def check(report):
         assert effort.stack <= MAX_STACK, f"{name}: {program['log']}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "debian_kernel",
-    [
-        debian.OLDEST,
-        *(
-            pytest.param(name, marks=pytest.mark.long)
-            for name in (*debian.LONG_TERM, debian.NEWEST, "6.1-arm64", "6.12-arm64")
-        ),
-    ],
+    [debian.OLDEST, *debian.LONG_TERM, debian.NEWEST, "6.1-arm64", "6.12-arm64"],
     indirect=True,
 )
 def test_a_kernel_keeps_flows(debian_kernel, boot):
@@ -84,6 +79,7 @@ def test_a_kernel_without_btf_keeps_flows(debian_kernel, boot):
 
 
 @pytest.mark.parametrize("debian_kernel", [debian.TOO_OLD], indirect=True)
+@pytest.mark.long
 def test_a_kernel_that_is_too_old_gets_a_clear_message(debian_kernel, boot):
     report = boot(debian_kernel)
     message = f"Linux {report['release']} refuses the BPF program: it needs Linux 5.12 or newer"

@@ -21,7 +21,7 @@ from tests.e2e.migration import releases
 from tests.e2e.migration.stage import open_stage
 from tests.tools.waiting import eventually
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize("older", ["command", "pods"])

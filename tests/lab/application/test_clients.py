@@ -37,6 +37,7 @@ async def test_a_client_sends_nothing_outside_its_network_namespace(tmp_path):
 
 @pytest.mark.system
 @pytest.mark.alone
+@pytest.mark.long
 async def test_the_clients_record_a_silent_server_as_timeouts_and_hanging_connections(tmp_path):
     with open_lan(tmp_path) as (lan, _, processes):
         node, kinds = lan.nodes["node-1"], set(get_args(Kind)) - {"request"}

@@ -285,6 +285,7 @@ async def _owned_by(prober: Prober, address: str, *owners: str, green: bool = Tr
 
 @pytest.mark.netns
 @pytest.mark.system
+@pytest.mark.long
 async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
     vips = (ProbedVip(CATALOGUE["web"], str(VIP4)), ProbedVip(CATALOGUE["web6"], str(VIP6)))
     with open_lan(tmp_path, 2) as (lan, _, processes):

@@ -29,6 +29,7 @@ def test_without_keepalived_the_error_names_the_package(
 @pytest.mark.netns
 @pytest.mark.system
 @pytest.mark.parametrize("advert_interval", [None, 0.1], ids=["default timers", "VRRP version 3"])
+@pytest.mark.long
 async def test_the_address_moves_when_its_owner_loses_power(tmp_path: Path, advert_interval) -> None:
     run = run_directory.create(tmp_path)
     try:

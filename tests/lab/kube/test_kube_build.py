@@ -164,6 +164,7 @@ def test_without_access_to_the_source_the_build_is_not_possible(
 
 
 @pytest.mark.system
+@pytest.mark.long
 def test_the_server_reports_a_version_of_kubernetes(kube_programs: KubePrograms) -> None:
     done = subprocess.run([kube_programs.apiserver, "--version"], capture_output=True, text=True, timeout=60)
     assert done.stdout.startswith("Kubernetes v1.")

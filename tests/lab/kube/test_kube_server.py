@@ -21,6 +21,7 @@ from tests.tools.waiting import PATIENCE, wait_until
 pytestmark = pytest.mark.system
 
 
+@pytest.mark.long
 def test_a_server_that_does_not_start_has_a_reason(kube_programs: KubePrograms, tmp_path: Path) -> None:
     broken = tmp_path / "kube-apiserver"
     broken.write_text("#!/bin/sh\necho the dog ate my flags >&2\nexit 1\n")
@@ -33,6 +34,7 @@ def test_a_server_that_does_not_start_has_a_reason(kube_programs: KubePrograms, 
         pass
 
 
+@pytest.mark.long
 def test_a_wrong_token_is_refused(kube: Kube) -> None:
     stranger = type(kube.rest).from_kubeconfig(kube.write_kubeconfig("stranger.kubeconfig", "guess"))
     with pytest.raises(RestError, match="401"):
@@ -45,6 +47,7 @@ def test_a_wrong_token_is_refused(kube: Kube) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGKILL])
 @pytest.mark.usefixtures("kube_programs")
+@pytest.mark.long
 def test_it_ends_with_its_parent(number: signal.Signals) -> None:
     parent = subprocess.Popen([sys.executable, "-m", "lab.kube"], stdout=subprocess.PIPE, text=True)
     try:
@@ -70,6 +73,7 @@ def test_it_ends_with_its_parent(number: signal.Signals) -> None:
 
 
 @pytest.mark.netns
+@pytest.mark.long
 def test_the_demo_runs_on_a_real_api_server(kube_programs: KubePrograms, tmp_path: Path) -> None:
     """The programs use real service accounts, and a VIP stays on its node when only the speaker stops."""
     data_path = "lab" if kube_programs.proxy is None else "kube-proxy"
