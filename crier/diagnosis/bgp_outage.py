@@ -15,7 +15,7 @@ from crier.kube.model.bgppeer import RESTART_TIME
 GOSSIP_TIME: Final = 1.0
 """Seconds within which the other nodes notice a death, and the router uses their lower MED."""
 ROUTER_TIME: Final = 0.1
-"""Seconds from the end of a BFD session until the router has changed its routes.  FRR takes 0.06."""
+"""Seconds from the end of a session until the router has changed its routes.  FRR takes 0.06."""
 
 
 class Outage(NamedTuple):
@@ -37,7 +37,8 @@ class Outage(NamedTuple):
             "hold time": ", the hold time",
             "graceful restart": f", the hold time plus {RESTART_TIME} s of graceful restart if it boots",
         }
-        return f"for up to {round(self.seconds, 2):g} s{reasons[self.ended_by]}"
+        digits = 2 if self.is_fast else 0  # BGP's timers have whole seconds
+        return f"for up to {round(self.seconds, digits):g} s{reasons[self.ended_by]}"
 
 
 def find_outage(
@@ -51,7 +52,7 @@ def find_outage(
         gossip_delay: for how long the other nodes wait before they lower their MED: 0 with connection
             persistence, and otherwise the hiccup time.  None without failover by gossip.
     """
-    outages = [Outage(hold_time or math.inf, "hold time")]
+    outages = [Outage((hold_time or math.inf) + ROUTER_TIME, "hold time")]
     if graceful_restart:
         outages = [Outage(outages[0].seconds + RESTART_TIME, "graceful restart")]
     if bfd_time is not None:
