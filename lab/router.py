@@ -31,11 +31,11 @@ TIMEOUT: Final = 15.0
 DAEMONS: Final = Path(os.environ.get("FRR_DIR", "/usr/lib/frr"))
 """FRR_DIR has the programs of another version of FRR, vtysh included."""
 USER: Final = "frr"
-REALTIME_PREFIX: Final = ("chrt", "--fifo", str(PRIORITY))
+REALTIME_PREFIX: Final = ("chrt", "--rr", str(PRIORITY))
 """Command prefix that gives the router real-time priority.
 
 A router on a separate machine would not have to wait for a processor, and a long wait would end the BFD
-sessions.
+sessions.  With `--fifo`, FRR's threads can starve each other after a connection is reset.
 """
 NUMBER: Final = 120
 """Last part of the router's addresses.  The client's ARP requests use 128 to 191 (see `frames.py`)."""
@@ -78,6 +78,8 @@ def check(*programs: str) -> None:
 class Router(ABC):
     """A BGP router on the LAN.  All methods block for a short time."""
 
+    is_realtime = True
+
     def __init__(
         self, lan: Lan, processes: Processes, directory: Path, name: str, number: int, asn: int
     ) -> None:
@@ -95,6 +97,9 @@ class Router(ABC):
     @property
     def address(self) -> str:
         return str(self.host.ipv4)
+
+    def _with_priority(self, command: Sequence[str]) -> list[str]:
+        return [*(REALTIME_PREFIX if self.is_realtime else ()), *command]
 
     @abstractmethod
     def start(self, neighbours: Sequence[Neighbour]) -> None:
@@ -217,7 +222,7 @@ class Frr(Router):
             command += ["--bfdctl", str(home / "bfdd.sock")]
         name = f"{daemon}-{self.host.name}"
         self._daemons[daemon] = self._processes.start(
-            name, [*REALTIME_PREFIX, *command], namespace=self.host.netns
+            name, self._with_priority(command), namespace=self.host.netns
         )
         _wait_for((home / f"{daemon}.vty").exists, f"{name} to listen")
 
@@ -322,7 +327,7 @@ class Bird(Router):
         self._control.unlink(missing_ok=True)
         command = ["bird", "-f", "-c", str(self._config), "-s", str(self._control)]
         name = f"bird-{self.host.name}"
-        self._process = self._processes.start(name, [*REALTIME_PREFIX, *command], namespace=self.host.netns)
+        self._process = self._processes.start(name, self._with_priority(command), namespace=self.host.netns)
         _wait_for(self._control.exists, f"{name} to listen")
 
     def _all(self) -> list[LabProcess]:
