@@ -293,7 +293,7 @@ class Settings(CommonSettings):
         "--state-dir",
         env="CRIER_STATE_DIR",
         default="/run/crier",
-        help="directory of the node in which a speaker tells the next one about its BPF program",
+        help="directory of the node in which a speaker tells the next one about its BPF program and routes",
     )
     bpffs_dir: Path = flags.path(
         "--bpffs-dir",

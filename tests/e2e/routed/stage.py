@@ -23,6 +23,7 @@ from lab.host import netns, run_directory
 from lab.host.process import LabProcess, Processes, entry_point
 from lab.kubeconfig import write_kubeconfig
 from lab.lan import Lan
+from lab.node.host_files import HostFiles
 from lab.node.kubelet import node_manifest, pod_manifest, speaker_pod
 from lab.rest import Rest
 from lab.router import KINDS, NODES_ASN, NUMBER, Bird, Frr, Neighbour, Router
@@ -142,16 +143,26 @@ class Stage:
         self.rest.create(f"/api/v1/namespaces/{SPACE}/serviceaccounts", account)
         self.make("IPAddressPool", "pool", addresses=[POOL4, POOL6])
 
-    def start_node(self, node: str) -> None:
-        host = self.lan.nodes[node]
+    def _host_files(self, node: str) -> HostFiles:
+        return HostFiles(self.run.directory / "hosts" / node)
+
+    def start_node(self, node: str, *, with_kube_proxy: bool = True) -> None:
+        """Start the programs of a node that has booted."""
+        host, files = self.lan.nodes[node], self._host_files(node)
+        files.remove()
+        files.create()
         python = [sys.executable, "-m"]
         backend = [*python, "lab.node.backend", "--node", node, "--address", str(host.ipv4)]
         backend += ["--address", str(host.ipv6), "--tcp", f"{BACKEND}=default/web"]
         backend += ["--udp", f"{UDP_BACKEND}=default/web"]
         self.processes.start(f"backend-{node}", backend, namespace=host.netns)
-        datapath = [*python, "lab.node.datapath", "--node", node, "--server", self.server]
-        self.processes.start(f"datapath-{node}", datapath, namespace=host.netns)
+        if with_kube_proxy:
+            self.start_kube_proxy(node)
         self.start_speaker(node)
+
+    def start_kube_proxy(self, node: str) -> None:
+        command = [sys.executable, "-m", "lab.node.datapath", "--node", node, "--server", self.server]
+        self.processes.start(f"datapath-{node}", command, namespace=self.lan.nodes[node].netns)
 
     def start_speaker(self, node: str, program: Sequence[str] = ()) -> LabProcess:
         """Start a node's speaker.  `program`: the command of another release."""
@@ -163,6 +174,7 @@ class Stage:
             "METALLB_NAMESPACE": SPACE,
             "METALLB_ML_BIND_ADDR": str(host.ipv4),
             "METALLB_ML_LABELS": "app=metallb,component=speaker",
+            "CRIER_STATE_DIR": str(self._host_files(node).state),
         }
         command = [*(program or [entry_point("crier-speaker")]), "--log-level=debug", *self._flags]
         return self.processes.start(f"speaker-{node}", command, namespace=host.netns, environment=environment)
@@ -188,7 +200,10 @@ class Stage:
             "metadata": {"name": name, "namespace": SPACE, "labels": dict(labels or {})},
             "spec": spec,
         }
-        self.rest.create(_collection(kind), thing)
+        self.create(thing)
+
+    def create(self, resource: Mapping[str, Any]) -> None:
+        self.rest.create(_collection(resource["kind"]), dict(resource))
 
     def change(self, kind: str, name: str, **spec: Any) -> None:
         self.rest.merge(f"{_collection(kind)}/{name}", {"spec": spec})

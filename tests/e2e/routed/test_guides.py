@@ -1,21 +1,18 @@
 """Runs the resources and the router configurations of the BGP guides with real speakers and routers.
 
-Only the addresses differ from the pages.  `frr` and `bird` have the guide's configurations, which name node-1
-and node-2.  Each test begins with the guide's resources, whose peer is `frr`, and a Service at `WEB`.
+Only the addresses differ from the pages.  `frr` and `bird` have the guide's configurations, which name all
+nodes.  Each test begins with the guide's first example, whose peer is `frr`, and a Service at `WEB`.
 """
 
 import pytest
-import yaml
 
 from lab.host import netns
-from lab.router import Bird, Frr
-from tests.docs.blocks import find_block
+from tests.e2e.routed import guide
 from tests.e2e.routed.stage import POOL4, POOL6
 from tests.tools.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.netns]
 
-GUIDE = "docs/guides/bgp.md"
 WEB = "198.51.100.1"
 CALICOS_BIRD = """
 router id 172.30.0.11;
@@ -28,22 +25,9 @@ protocol bgp {
 """
 
 
-def read_block(words):
-    return find_block(GUIDE, words).replace("203.0.113.254", "172.30.0.253").replace("192.0.2.", "172.30.0.")
-
-
-class GuidesFrr(Frr):
-    def _base(self):
-        return [*read_block("router bgp").splitlines(), "exit"]
-
-
-class GuidesBird(Bird):
-    def _render(self, neighbours):
-        return read_block("template bgp")
-
-
 def run_router(stage, kind, number):
-    router = kind(stage.lan, stage.processes, stage.run.directory / "routers", f"r{number}", number, 64513)
+    homes = stage.run.directory / "routers"
+    router = kind(stage.lan, stage.processes, homes, f"r{number}", number, guide.ROUTER_ASN)
     router.start([])
     yield router
     router.stop()
@@ -51,25 +35,25 @@ def run_router(stage, kind, number):
 
 @pytest.fixture(scope="module")
 def frr(shared_stage):
-    yield from run_router(shared_stage, GuidesFrr, 254)
+    yield from run_router(shared_stage, guide.GuidesFrr, guide.FRR_NUMBER)
 
 
 @pytest.fixture(scope="module")
 def bird(shared_stage):
-    yield from run_router(shared_stage, GuidesBird, 253)
+    yield from run_router(shared_stage, guide.GuidesBird, guide.BIRD_NUMBER)
 
 
 def apply(stage, words):
-    for resource in yaml.safe_load_all(read_block(words)):
+    for resource in guide.read_resources(words):
         kind, name = resource["kind"], resource["metadata"]["name"]
         stage.delete(kind, name)
-        stage.make(kind, name, **resource["spec"])
+        stage.create(resource)
 
 
 @pytest.fixture(autouse=True)
 def guides_resources(stage, frr, bird):
     stage.delete("IPAddressPool", "pool")
-    apply(stage, "kind: BFDProfile")
+    apply(stage, guide.FIRST_EXAMPLE)
     stage.service("web", WEB)
     yield
     stage.delete("IPAddressPool", "routed")
@@ -79,23 +63,41 @@ def guides_resources(stage, frr, bird):
 def wait_for_communities(router, prefix, *wanted):
     wait_until(
         lambda: [set(each.communities) for each in router.known(prefix)],
-        lambda found: found == [set(wanted)] * 2,
+        lambda found: found == [set(wanted)] * 3,
     )
 
 
+def test_the_first_example_spreads_the_pool_and_fails_over_by_gossip(stage, frr):
+    stage.make("IPAddressPool", "other", addresses=["203.0.113.0/28"])
+    try:
+        stage.make("BGPAdvertisement", "other", ipAddressPools=["other"])
+        stage.service("other", "203.0.113.1")
+        wait_until(lambda: stage.session("node-1", "router"), lambda found: found.get("sent") == 2)
+        wait_until(
+            frr.fib, lambda found: found == {WEB: stage.addresses}
+        )  # the filter refuses the other pool
+        wait_until(lambda: stage.session("node-1", "router")["med"])
+    finally:
+        stage.delete("IPAddressPool", "other")
+
+
 @pytest.mark.parametrize("name", ["frr", "bird"])
-def test_a_router_has_both_nodes_as_next_hops_with_bfd(stage, name, request):
+def test_a_router_has_all_nodes_as_next_hops_with_bfd(stage, name, request):
     router = request.getfixturevalue(name)
-    stage.change("BGPPeer", "rack-1", peerAddress=router.address)
-    stage.hops(router, WEB, stage.at("node-1", "node-2"))
-    wait_for_communities(router, f"{WEB}/32", "64512:100")
-    wait_until(lambda: stage.metric("node-1", "metallb_bfd_session_up", router.address) == 1)
+    if name == "frr":
+        router.add_bfd()
+    apply(stage, "kind: BFDProfile")
+    stage.change("BGPPeer", "router", peerAddress=router.address, bfdProfile="steady")
+    stage.hops(router, WEB, stage.addresses)
+    wait_until(lambda: stage.session("node-1", "router"), lambda found: found["bfd"] == "Up")
+    wait_until(lambda: stage.session("node-1", "router")["bfd_time"] == 1.5)
 
 
 def test_each_node_peers_with_the_router_of_its_rack(stage, frr, bird):
     try:
         stage.label("node-1", rack="1")
         stage.label("node-2", rack="2")
+        stage.delete("BGPPeer", "router")
         apply(stage, "rack-2")
         stage.hops(frr, WEB, stage.at("node-1"))
         stage.hops(bird, WEB, stage.at("node-2"))
@@ -119,13 +121,14 @@ def test_the_router_may_pass_on_only_the_aggregate(stage, frr):
 
 def test_a_speaker_peers_beside_the_nodes_own_bird(stage, frr, tmp_path):
     node, second_address = stage.lan.nodes["node-1"].netns, "172.30.0.111"
-    stage.delete("BGPPeer", "rack-1")
+    stage.delete("BGPPeer", "router")
     stage.up(frr, nodes=[])
     (tmp_path / "bird.conf").write_text(CALICOS_BIRD)
     command = ["bird", "-f", "-c", str(tmp_path / "bird.conf"), "-s", str(stage.run.directory / "calico.ctl")]
     calico = stage.processes.start("calico", command, namespace=node)
     netns.ip(node, f"address add {second_address}/24 dev eth0")
     try:
+        frr.do("ip prefix-list pool seq 20 permit 10.244.0.0/16 le 32")
         frr.do("router bgp 64513", f"neighbor {second_address} peer-group nodes")
         apply(stage, "sourceAddress")
         routes = {"10.244.1.0/26": stage.at("node-1"), WEB: {second_address}}

@@ -23,7 +23,7 @@ from tests.tools.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.netns]
 
-WEB = "198.51.100.1"
+WEB, API = "198.51.100.1", "198.51.100.2"
 NODE = "node-1"
 PATIENT = (350, 3)
 """Interval in ms and multiplier of a BFD profile that tolerates a busy machine, which may stop for 150 ms."""
@@ -130,6 +130,31 @@ def test_a_node_without_power_is_gone_by_bfd(stage: Stage) -> None:
         stage.start_node(victim)
     for router in stage.routers:
         stage.hops(router, WEB, stage.addresses)
+
+
+def test_a_booted_node_gets_its_route_only_with_kube_proxy(stage: Stage) -> None:
+    announce_web_service(stage, bfd=PATIENT, enableGracefulRestart=True)
+    stage.service("api", API)  # with the policy Cluster
+    bfd_up(stage)
+    others = stage.addresses - stage.at(NODE)
+    stage.power_off(NODE)
+    try:
+        for router in stage.routers:
+            stage.hops(router, API, others)
+        log = stage.bird.watch_fib("boot")
+    finally:
+        stage.lan.power_on(NODE)
+        stage.start_node(NODE, with_kube_proxy=False)
+    try:
+        wait_until(lambda: stage.session(NODE, "bird").get("bfd") == "Up")
+        stage.up()
+        assert session_fields(stage, NODE, "sent") == [0, 0]
+        assert log.events(API) == []
+        log.stop()
+    finally:
+        stage.start_kube_proxy(NODE)
+    for router in stage.routers:
+        stage.hops(router, API, stage.addresses)
 
 
 def test_a_flapping_link_affects_only_its_own_node(stage: Stage) -> None:
