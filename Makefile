@@ -2,7 +2,7 @@
 PY := .venv/bin/python
 # The programs of bench/ that need no arguments.
 BENCH := whole_failure failover frames connection_events connection_cost connection_lists balance egress symmetric routed_failover \
-	routed_power_off dead_node hiccups illnesses ordinary_days \
+	routed_outages routed_power_off dead_node hiccups illnesses ordinary_days \
 	api_server_vip migration controller speaker_cost pod_memory scale detection memberlist_peers bgp frr scaling
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
 # The tests start Python hundreds of times.  Without cached bytecode, each start compiles all modules again.

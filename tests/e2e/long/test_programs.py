@@ -30,6 +30,7 @@ SMALLEST = {
     "migration": "--runs 1",
     "ordinary_days": "--together 2 --vips 5 --others 5 --seconds 1",
     "whole_failure": "--grace-period 15 --off 30 --pod-delay 2 --after 5",
+    "routed_outages": "--parts bfd",
     "routed_power_off": "--runs 1",
     "routed_failover": "--runs 1 --scenarios power-off",
     "scale": "--nodes 10 --vips 50",
