@@ -274,6 +274,17 @@ def _member_families(dataplane: DataPlaneState) -> Iterable[Family]:
         silences = dataplane.health.silences if dataplane.health else {}
         return [((node,), float(each.count)) for node, each in silences.items()]
 
+    def measure_silences() -> Iterable[tuple[Labels, float]]:
+        silences = dataplane.health.ongoing_silences if dataplane.health else {}
+        return [((node,), seconds) for node, seconds in silences.items()]
+
+    yield Reported(
+        "crier_speaker_silence_seconds",
+        "Seconds since a node has gone down without notice, for up to 15 minutes and 16 nodes.",
+        "gauge",
+        measure_silences,
+        ("peer",),
+    )
     yield Reported(
         "crier_speaker_recent_silences",
         "Unplanned silences from which a node has returned in the last 15 minutes, for up to 16 nodes.",

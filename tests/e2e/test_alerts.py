@@ -44,6 +44,9 @@ class Alerts(Prometheus):
 
         def scale(rule: dict[str, object]) -> object:
             text = re.sub(r"\b(\d+)m\b", lambda minutes: f"{int(minutes[1]) * MINUTE}s", json.dumps(rule))
+            text = text.replace(
+                "(crier_speaker_silence_seconds) > 30", f"(crier_speaker_silence_seconds) > {MINUTE / 2}"
+            )
             return rule if rule.get("alert") == SELF_CHECKS else json.loads(text)
 
         groups = [{**group, "rules": list(map(scale, group["rules"]))} for group in RULES["groups"]]

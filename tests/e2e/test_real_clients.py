@@ -31,6 +31,7 @@ pytestmark = pytest.mark.system
 SPEED = 10
 """So many times faster than the real clock run the rules."""
 FIRING = 'ALERTS{alertname="CrierClientsFail"}'
+WARNING, CRITICAL = (FIRING.replace("}", f',severity="{each}"}}') for each in ("warning", "critical"))
 TCP, UDP = Port(80), Port(80, "UDP")
 CLOSED_PORT = 8009
 
@@ -40,6 +41,7 @@ def speed_up_rules() -> object:
     milliseconds = {"s": 1000 // SPEED, "m": 60_000 // SPEED, "h": 3_600_000 // SPEED}
     durations = r"\b(\d+)([smh])\b"
     text = re.sub(durations, lambda found: f"{int(found[1]) * milliseconds[found[2]]}ms", json.dumps(group))
+    text = re.sub(r"(?<=_seconds >= )\d+", lambda found: str(int(found[0]) / SPEED), text)
     return {"groups": [json.loads(text)]}
 
 
@@ -85,9 +87,9 @@ def set_target_port(site: Site, service: Service, number: int) -> None:
         site.kubelet.api.merge(f"{SLICES}/{each['metadata']['name']}", {"ports": each["ports"]})
 
 
-def drop(site: Site, table: str, target: Target, *nodes: str) -> None:
-    """Let the nodes forward nothing for a VIP."""
-    chain = f"type filter hook forward priority -10; ct original ip daddr {target.address} drop;"
+def drop(site: Site, table: str, target: Target, *nodes: str, match: str = "") -> None:
+    """Let the nodes forward nothing for a VIP, or nothing that matches an expression of nftables."""
+    chain = f"type filter hook forward priority -10; ct original ip daddr {target.address} {match} drop;"
     for node in nodes:
         netns.nft(site.lan.nodes[node].netns, f"table inet {table} {{ chain forward {{ {chain} }}; }}")
 
@@ -107,22 +109,26 @@ def list_ports(prometheus: Prometheus, expression: str) -> set[Target]:
 
 
 @pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_the_alert_fires_only_for_ports_whose_replies_have_turned_into_failures(site: Site, restarts) -> None:
+def test_the_alert_is_critical_only_for_ports_that_fail_their_known_clients(site: Site, restarts) -> None:
     pods, lan = [site.start_pod("app", "node-2")], site.lan
     ports = create(
         site,
         dead := make_service("dead", pods, TCP, UDP),
         make_service("dropped", pods, TCP, UDP),
         make_service("office", pods, TCP, loadBalancerSourceRanges=[f"{lan.control_plane.ipv4}/32"]),
+        make_service("policy", pods, TCP),
         make_service("game", pods, UDP),
         make_service("syslog", pods, UDP),
     )
-    broken, staying = ports["dead"] + ports["dropped"], ports["office"] + ports["syslog"]
+    certain = ports["dead"] + ports["dropped"][:1]  # a UDP server need not reply
+    broken, staying = ports["dead"] + ports["dropped"], ports["office"] + ports["policy"] + ports["syslog"]
+    leaving = ports["office"] + ports["policy"] + ports["game"]
+    drop(site, "denied", *ports["policy"], *lan.nodes, match=f"ct original ip saddr {lan.client.ipv4}")
     drop(site, "syslog", *ports["syslog"], *lan.nodes)  # to a node, one-way UDP looks like that
     prometheus = Prometheus(site, speed_up_rules())
     with closing(Traffic(lan.client.netns, *broken, *staying)):
-        with closing(Traffic(lan.control_plane.netns, *ports["office"], *ports["game"])):
-            wait_for_counts(prometheus, "replies", broken + ports["office"] + ports["game"])
+        with closing(Traffic(lan.control_plane.netns, *leaving)):
+            wait_for_counts(prometheus, "replies", broken + leaving)
         scanned = (ports[name][0].address for name in ("office", "game"))
         scan = [
             Target(vip, port, kind) for vip in scanned for port in range(70, 90) for kind in ("TCP", "UDP")
@@ -130,7 +136,9 @@ def test_the_alert_fires_only_for_ports_whose_replies_have_turned_into_failures(
         site.clients["lan"].sample(scan, 1)
         set_target_port(site, dead, CLOSED_PORT)
         drop(site, "broken", ports["dropped"][0], *lan.nodes)
-        wait_until(lambda: list_ports(prometheus, FIRING), lambda firing: firing == {*broken})
+        doubtful = {*broken, *ports["policy"]}
+        wait_until(lambda: list_ports(prometheus, CRITICAL), lambda firing: firing == {*certain})
+        wait_until(lambda: list_ports(prometheus, WARNING), lambda firing: firing == doubtful)
 
         if restarts:
             trio.run(site.stop_speaker, "node-1")
@@ -141,13 +149,13 @@ def test_the_alert_fires_only_for_ports_whose_replies_have_turned_into_failures(
             wait_until(lambda: trio.run(site.status, "node-2")["vips"][0]["candidates"][1:])
             site.power_off("node-1")
             wait_for_counts(prometheus, "attempts", broken, "speaker-node-2.*")
-            assert list_ports(prometheus, FIRING) == {*broken}
-            assert not prometheus.query("changes(ALERTS_FOR_STATE[1h]) > 0"), "it has ended in between"
+            wait_until(lambda: list_ports(prometheus, WARNING), lambda firing: firing == doubtful)
 
             set_target_port(site, dead, TCP.target)
             netns.nft(lan.nodes["node-2"].netns, "delete table inet broken")
-            wait_until(lambda: not prometheus.query(FIRING))
-    assert list_ports(prometheus, f"count_over_time({FIRING}[1h])") == {*broken}
+            wait_until(lambda: not list_ports(prometheus, FIRING) & {*broken})
+    assert list_ports(prometheus, f"count_over_time({CRITICAL}[1h])") == {*certain}
+    assert list_ports(prometheus, f"count_over_time({WARNING}[1h])") == doubtful
 
 
 def test_a_udp_move_is_undone_if_the_replies_end_but_not_if_there_were_none(site: Site) -> None:

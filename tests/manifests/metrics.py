@@ -35,14 +35,14 @@ SPEAKER = {
 }
 PROMETHEUS = MANIFESTS / "chart" / "files" / "prometheus"
 RULES = yaml.safe_load((PROMETHEUS / "alerts.yaml").read_text(encoding="utf-8"))["spec"]
-ALERTS = {rule["alert"]: rule for group in RULES["groups"] for rule in group["rules"] if "alert" in rule}
+ALERTS = {rule["alert"]: rule for group in RULES["groups"] for rule in group["rules"]}
 DASHBOARD = json.loads((PROMETHEUS / "dashboard.json").read_text(encoding="utf-8"))
 
 
 def expressions() -> Iterator[tuple[str, str]]:
     for group in RULES["groups"]:
         for rule in group["rules"]:
-            yield rule.get("alert") or rule["record"], rule["expr"]
+            yield rule["alert"], rule["expr"]
     for panel in DASHBOARD["panels"]:
         for target in panel.get("targets", ()):
             yield panel["title"], target["expr"].replace("$__rate_interval", "5m")

@@ -181,6 +181,10 @@ TIMES: dict[str, dict[str, Any]] = {
         },
         "labels": NOT_ANNOUNCED,
     },
+    "CrierNodeDown": {  # one alert for all pods
+        "series": {f'crier_speaker_silence_seconds{{peer="c",pod="{pod}"}}': "_x13 40+60x5" for pod in "ab"},
+        "labels": {"peer": "c", "severity": "info"},
+    },
     "CrierFlapping": {  # one alert for all pods
         "series": {f'crier_speaker_recent_silences{{peer="c",pod="{pod}"}}': "3x20" for pod in "ab"},
         "labels": {"peer": "c", "severity": "warning"},
@@ -336,6 +340,7 @@ HARMLESS: dict[str, dict[str, str]] = {
         BY_BGP: "1x30",
         'metallb_bgp_session_up{instance="a",vrf="red"}': "1x30",
     },
+    "a pause that a scrape catches": {'crier_speaker_silence_seconds{peer="c"}': "_x5 8 stale"},
     "a rolling reboot": {
         f'crier_speaker_recent_silences{{peer="{peer}",pod="{pod}"}}': "1x30"
         for peer in "abc"

@@ -701,13 +701,12 @@ def test_alerts_are_chosen_one_by_one(tmp_path: Path) -> None:
         documents = helm.render({"prometheus": {"prometheusRule": {"enabled": True, **values}}}, tmp_path)
         (rule,) = (document for document in documents if document["kind"] == "PrometheusRule")
         rules = (each for group in rule["spec"]["groups"] for each in group["rules"])
-        return {each.get("alert") or each["record"]: each for each in rules}
+        return {each["alert"]: each for each in rules}
 
     usual = alerts({})
     source = yaml.safe_load((MANIFESTS / "chart" / "files" / "prometheus" / "alerts.yaml").read_text())
-    assert list(usual.values()) == [rule for group in source["spec"]["groups"] for rule in group["rules"]]
-    assert [name for name in alerts({"disabledAlerts": ["CrierClientsFail"]}) if ":" in name] == []
-    for disabled in (["CrierFlapping", "MetalLBAddressPoolUsage85Percent"], list(usual)):
+    assert usual == {rule["alert"]: rule for group in source["spec"]["groups"] for rule in group["rules"]}
+    for disabled in (["CrierClientsFail", "MetalLBAddressPoolUsage85Percent"], list(usual)):
         assert alerts({"disabledAlerts": disabled}).keys() == usual.keys() - disabled
     chosen = alerts(
         {

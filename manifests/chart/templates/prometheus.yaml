@@ -133,8 +133,7 @@ spec:
     {{- range $group := $alerts.spec.groups }}
         {{- $enabled := list }}
         {{- range $rule := $group.rules }}
-        {{- /* The recording rules serve only one alert. */}}
-        {{- $name := default "CrierClientsFail" $rule.alert }}
+        {{- $name := $rule.alert }}
         {{- $switch := $name | trimPrefix "MetalLB" | regexFind "^(StaleConfig|ConfigNotLoaded|AddressPoolExhausted|AddressPoolUsage|BGPSessionDown)" }}
         {{- $switch = replace "BGPS" "bgpS" $switch | untitle }}
         {{- $how := default (dict "enabled" true) (index $values.prometheusRule $switch) }}
@@ -160,7 +159,7 @@ spec:
         {{- with $how.labels }}
         {{- $_ := set $rule "labels" (include "crier.texts" . | fromYaml) }}
         {{- end }}
-        {{- if and $how.enabled (not (has (default $name $rule.alert) $disabled)) }}
+        {{- if and $how.enabled (not (has $rule.alert $disabled)) }}
         {{- $enabled = append $enabled $rule }}
         {{- end }}
         {{- end }}

@@ -24,6 +24,8 @@ MAX_REPORTED_NODES: Final = 16
 class _Ongoing(NamedTuple):
     since: float
     blamed_node: str
+    is_down: bool = False
+    """True once even the node's kernel has been silent for longer than a hiccup."""
 
 
 class _Ended(NamedTuple):
@@ -46,6 +48,10 @@ class SilenceLog:
         """Do not count a node's present silence, because its speaker has announced it."""
         self._ongoing.pop(node, None)
 
+    def note_down(self, node: str) -> None:
+        if node in self._ongoing:
+            self._ongoing[node] = self._ongoing[node]._replace(is_down=True)
+
     def check_own_side(self, peers: AbstractSet[str], now: float) -> None:
         """Blame this node if it has just lost the majority.  The `peers` that reply are on its side."""
         just_lost = {node: each.since for node, each in self._ongoing.items() if now < each.since + TOGETHER}
@@ -55,7 +61,7 @@ class SilenceLog:
     def end(self, node: str, now: float) -> None:
         if node not in self._ongoing:
             return
-        since, blamed_node = self._ongoing.pop(node)
+        since, blamed_node, _ = self._ongoing.pop(node)
         ended = self._ended.setdefault(blamed_node, deque(maxlen=MAX_SILENCES))
         if ended and since < ended[-1].until + MIN_GAP:
             since = min(since, ended.pop().since)
@@ -78,6 +84,15 @@ class SilenceLog:
             )
             for node, ended in most_first[:MAX_REPORTED_NODES]
         }
+
+    def measure_ongoing(self, now: float) -> dict[str, float]:
+        """Return the seconds of each present silence of a node that is down, unless this node is to blame."""
+        seconds = {
+            node: now - each.since
+            for node, each in self._ongoing.items()
+            if each.is_down and each.blamed_node == node and now <= each.since + SILENCE_LIFETIME
+        }
+        return dict(sorted(seconds.items(), key=lambda item: -item[1])[:MAX_REPORTED_NODES])
 
     def _forget_before(self, oldest: float) -> None:
         self._ongoing = {node: each for node, each in self._ongoing.items() if each.since >= oldest}

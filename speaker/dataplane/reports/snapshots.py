@@ -340,6 +340,7 @@ class StatusReports:
 
     async def _health(self) -> DataPlaneHealth:
         silences = self._silences.summarize(trio.current_time())
+        ongoing = self._silences.measure_ongoing(trio.current_time())
         return DataPlaneHealth(
             uptime=trio.current_time() - self._started_at,
             loop_late_max=self.latency.take_worst(),
@@ -350,6 +351,7 @@ class StatusReports:
             failover_time=self._own.failover_time,
             failures=tuple(filter(None, (each.failure for each in self._boundaries))),
             silences={to_text(name): each for name, each in silences.items()},
+            ongoing_silences={to_text(name): seconds for name, seconds in ongoing.items()},
         )
 
 

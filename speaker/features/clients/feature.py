@@ -40,6 +40,8 @@ MAX_LISTED_PORTS: Final = 2048
 """Largest number of ports in `/status`.  Those with failures come first."""
 MAX_SERIES: Final = 1024
 """Largest number of ports with series of their own in a metric.  Further ports share `OTHER_PORTS`."""
+MAX_SERIES_WITH_RANGES: Final = MAX_SERIES // 2
+"""With so many series, no further port of a range gets its own, so that main ports find room."""
 LABELS: Final = ("ip", "protocol", "port")
 OTHER_PORTS: Final = ("other", "", "")
 COUNTERS: Final = {
@@ -147,7 +149,12 @@ class ClientHealth(Feature):
         self._totals = {label: counts for label, counts in self._totals.items() if label in labels}
 
     def _label(self, port: Port) -> _Labels:
-        return port.address, port.protocol, "range" if port in self._on_demand else str(port.port)
+        """Return a port's labels.  The ports of a range share a series, until one has proved reliable."""
+        own = port.address, port.protocol, str(port.port)
+        if port not in self._on_demand or own in self._totals:
+            return own
+        is_reliable = port in self._histories and self._histories[port].is_reliable
+        return own if is_reliable and len(self._totals) < MAX_SERIES_WITH_RANGES else (*own[:2], "range")
 
     def apply(self, increases: Mapping[Port, Attempts], now: float) -> None:
         """Apply one reading of the counters."""
@@ -191,6 +198,13 @@ class ClientHealth(Feature):
             samples = partial(self._list_totals, field)
             yield Reported(f"crier_speaker_client_{field}_total", text, "counter", samples, LABELS)
         yield Reported(
+            "crier_speaker_client_outage_seconds",
+            "For how long hosts that a port has served before have been failing, without a reply to anybody.",
+            "gauge",
+            self._list_outages,
+            LABELS,
+        )
+        yield Reported(
             "crier_speaker_client_reliable_udp_port",
             "1 for a UDP port that has replied to nearly all of many attempts, so that silence is a failure.",
             "gauge",
@@ -199,10 +213,19 @@ class ClientHealth(Feature):
         )
 
     def _list_totals(self, field: str) -> list[tuple[_Labels, int]]:
-        """Include idle ports while there is room: an alert ends when its port has no series."""
+        """Include idle ports while there is room, because `increase` misses a series' first value."""
         idle = (label for label in map(self._label, self._services) if label not in self._totals)
         labels = dict.fromkeys(chain(self._totals, islice(idle, max(MAX_SERIES - len(self._totals), 0))))
         return [(label, getattr(self._totals.get(label, Counts()), field)) for label in labels]
+
+    def _list_outages(self) -> list[tuple[_Labels, float]]:
+        now = trio.current_time()
+        outages = (
+            ((port.address, port.protocol, str(port.port)), seconds)
+            for port, history in self._histories.items()
+            if (seconds := history.measure_outage(now))
+        )
+        return list(islice(outages, MAX_SERIES))
 
     def _list_reliable_udp_ports(self) -> Iterator[_Labels]:
         for port, history in self._histories.items():

@@ -17,6 +17,9 @@ replying to fewer for five minutes.  The first rule that applies gives the state
     partial    a tenth of the recent attempts have failed, and one in the last 5 s
     served     a client was served in the last minute, and no attempt has failed since
     unreplied  an attempt has had no reply in the last 30 s
+
+Failures alone may be those of denied hosts or a scan.  An *outage* is certain: hosts that the port has served
+before fail, and nobody gets a reply.  It ends with a reply, or three minutes after the last such failure.
 """
 
 from __future__ import annotations
@@ -45,6 +48,7 @@ UNDER_WAY: Final = 0.05
 MANY_ATTEMPTS: Final = 20
 NEARLY_ALL: Final = 0.95
 RELIABILITY_LIFETIME: Final = 300.0
+OUTAGE_LIFETIME: Final = 180.0
 
 
 class Counts(NamedTuple):
@@ -73,6 +77,8 @@ class PortHistory:
         self._readings: deque[tuple[float, Counts]] = deque(maxlen=RECENT_READINGS)
         self._unjudged, self._reliable_until = Counts(), -inf
         self.is_reliable = False
+        self._outage_since = self._outage_until = -inf
+        """The first and the last failure of a known client since the last reply."""
         self._served_at = {ON_LAN: -inf, ROUTED: -inf}
         self._stalled_at = {ON_LAN: -inf, ROUTED: -inf}
 
@@ -86,6 +92,15 @@ class PortHistory:
         if counts.attempts:
             self._readings.append((now, counts))
             self._judge_reliability(counts, now)
+        # A server closes such a UDP port at the end of a call, whether or not its client still sends.
+        may_close = is_on_demand and self._port.protocol == "UDP"
+        is_failure = bool(counted.refusals or should_reply) and should_be_open and not may_close
+        if counted.replies:
+            self._outage_since = self._outage_until = -inf
+        elif counted.of_known_clients and is_failure:
+            if now > self._outage_until + OUTAGE_LIFETIME:
+                self._outage_since = now
+            self._outage_until = now
         for origin, served, stalls in (
             (ON_LAN, counted.served_on_lan, counted.stalls_on_lan),
             (ROUTED, counted.served_routed, counted.stalls_routed),
@@ -95,6 +110,10 @@ class PortHistory:
             if stalls:
                 self._stalled_at[origin] = now
         return counts
+
+    def measure_outage(self, now: float) -> float:
+        """Return the seconds between the first and the last failure of the present outage; 0 without one."""
+        return self._outage_until - self._outage_since if now <= self._outage_until + OUTAGE_LIFETIME else 0.0
 
     def _settle(self, counted: Attempts) -> int:
         """Return the number of earlier attempts that have stayed silent."""

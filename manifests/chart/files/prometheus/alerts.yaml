@@ -198,6 +198,13 @@ spec:
             severity: warning
           annotations:
             summary: 'A bug in Crier has stopped {{ $labels.part }}; `crier status` says what that means'
+        - alert: CrierNodeDown
+          expr: max by (namespace, peer) (crier_speaker_silence_seconds) > 30
+          labels:
+            severity: info
+          annotations:
+            summary: 'The node {{ $labels.peer }} has died or is cut off'
+            description: 'crier history {{ $labels.peer }} shows which VIPs have moved, and which Services were hit.'
         - alert: CrierFlapping
           expr: max by (namespace, peer) (crier_speaker_recent_silences) >= 3
           labels:
@@ -222,46 +229,42 @@ spec:
     - name: crier.clients
       interval: 15s
       rules:
-        # Each port's numbers in the last minute, on all nodes. Five points of a subquery work with any scrape interval up to 1m.
-        - record: port:crier_client_replies:sum1m
-          expr: sum by (ip, protocol, port) (increase(crier_speaker_client_replies_total{ip!="other"}[74s:15s]))
-        - record: port:crier_client_refusals:sum1m
-          expr: sum by (ip, protocol, port) (increase(crier_speaker_client_refusals_total[74s:15s]))
-        - record: port:crier_client_failures:sum1m
-          # After a restart or a move, only Prometheus knows that a silent UDP port used to reply.
-          expr: >-
-            sum by (ip, protocol, port) (increase(crier_speaker_client_attempts_total[74s:15s])) - port:crier_client_replies:sum1m
-            and on (ip, protocol, port) max_over_time(crier_speaker_client_reliable_udp_port[15m])
-            or sum by (ip, protocol, port) (increase(crier_speaker_client_failures_total[74s:15s]))
-        - record: port:crier_client_failures_times_replies:sum1m
-          expr: port:crier_client_failures:sum1m * port:crier_client_replies:sum1m
-        - record: port:crier_client_usual_failures:sum1m
-          # The failures that the port has had while it replied, as of denied hosts. Those of an outage count for little.
-          expr: >-
-            max_over_time(port:crier_client_failures_times_replies:sum1m[1h]) / (max_over_time(port:crier_client_replies:sum1m[1h]) > 0)
-            or 0 * port:crier_client_replies:sum1m
+        # Each rule judges the nodes one by one, and gives one alert for a port. Its value is the number of these nodes.
+        # A range of 130 s has two samples at each scrape interval up to a minute.
         - alert: CrierClientsFail
-          expr: |-
-            (
-              # For two minutes, there have been more failures than usual,
-              min_over_time(port:crier_client_failures:sum1m[110s]) > 1.5 * port:crier_client_usual_failures:sum1m
-              and port:crier_client_replies:sum1m offset 105s
-              # and either half of the replies have just gone,
-              and (
-                port:crier_client_replies:sum1m < avg_over_time(port:crier_client_replies:sum1m[10m]) / 2
-                # or a port that has replied at any time has begun to refuse, as after a quiet night.
-                or port:crier_client_refusals:sum1m > port:crier_client_replies:sum1m
-                and on (ip, protocol, port) max_over_time(crier_speaker_client_replies_total[1h]) > 0
-                unless max_over_time(port:crier_client_refusals:sum1m[1h] offset 3m) > 0
-              )
-              # The alert then stays for as long as the port exists,
-              or max by (ip, protocol, port) (ALERTS{alertname="CrierClientsFail"})
-              and last_over_time(port:crier_client_replies:sum1m[5m])
-            )
-            # until the replies outnumber the unusual failures.
-            unless (port:crier_client_replies:sum1m > 0) > port:crier_client_failures:sum1m - port:crier_client_usual_failures:sum1m
+          expr: count by (ip, protocol, port) (crier_speaker_client_outage_seconds >= 90)
           labels:
             severity: critical
+            evidence: known-clients
           annotations:
-            summary: '{{ $labels.protocol }} port {{ $labels.port }} of the VIP {{ $labels.ip }} has replied before, and now fails its clients'
-            description: 'crier why {{ $labels.ip }} names the node and the likely cause.'
+            summary: '{{ $labels.protocol }} port {{ $labels.port }} of the VIP {{ $labels.ip }} fails clients that it has served before'
+            description: 'On at least one node, nobody has got a reply for 90 s. crier why {{ $labels.ip }} names the node and the likely cause.'
+        - alert: CrierClientsFail
+          # Most attempts fail, this is no short hiccup, and some node has seen the port reply.
+          expr: |-
+            count by (ip, protocol, port) (
+              increase(crier_speaker_client_failures_total{ip!="other"}[130s]) > increase(crier_speaker_client_replies_total[130s])
+              and increase(crier_speaker_client_failures_total[130s] offset 150s) > 0
+            )
+            and on (ip, protocol, port) max_over_time(crier_speaker_client_replies_total[1h]) > 0
+          labels:
+            severity: warning
+            evidence: failures
+          annotations:
+            summary: 'Most attempts on {{ $labels.protocol }} port {{ $labels.port }} of the VIP {{ $labels.ip }} fail on at least one node'
+            description: 'These may be denied hosts or a scan. crier why {{ $labels.ip }} names the node and the likely cause.'
+        - alert: CrierClientsFail
+          # After a move or a restart, the speaker counts no failures, because it does not know that the port used to reply.
+          expr: |-
+            count by (ip, protocol, port) (
+              increase(crier_speaker_client_attempts_total{protocol="UDP"}[130s]) > 2 * increase(crier_speaker_client_replies_total[130s])
+              and increase(crier_speaker_client_attempts_total[130s] offset 150s) > 0
+              unless crier_speaker_client_reliable_udp_port
+            )
+            and on (ip, protocol, port) max_over_time(crier_speaker_client_reliable_udp_port[1h])
+          labels:
+            severity: warning
+            evidence: silence
+          annotations:
+            summary: 'UDP port {{ $labels.port }} of the VIP {{ $labels.ip }} used to reply, and is now mostly silent on at least one node'
+            description: 'These may be denied hosts or a scan. crier why {{ $labels.ip }} names the node and the likely cause.'

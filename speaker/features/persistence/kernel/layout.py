@@ -470,7 +470,7 @@ class Counters(NamedTuple):
         return cls(*COUNTERS.unpack(data))
 
 
-ATTEMPTS: Final = struct.Struct("<I I I I I I I")
+ATTEMPTS: Final = struct.Struct("<I I I I I I I I")
 
 
 class Attempts(NamedTuple):
@@ -483,6 +483,7 @@ class Attempts(NamedTuple):
     served_routed: int = 0
     stalls_on_lan: int = 0
     stalls_routed: int = 0
+    of_known_clients: int = 0
 
     def pack(self) -> bytes:
         return ATTEMPTS.pack(*self)

@@ -28,6 +28,26 @@ def test_a_node_is_down_until_its_speaker_is_back():
     assert not a.nodes.down
 
 
+def test_a_death_is_reported_until_the_speaker_is_back_or_for_a_limited_time():
+    a = lose_b()
+    a.nodes.forget("b")
+    a.run(59.0)
+    assert a.nodes.silences.measure_ongoing(a.now) == {"b": pytest.approx(60, abs=1)}
+    assert not a.nodes.silences.measure_ongoing(a.now + SILENCE_LIFETIME)
+    a.power_on("b")
+    assert not a.nodes.silences.measure_ongoing(a.now)
+
+
+@pytest.mark.parametrize(("state", "silent"), [(CRASHED, ()), (STOPPING, ()), (STOPPING, "b")])
+def test_neither_a_speakers_end_nor_an_announced_shutdown_is_reported_as_a_death(state, silent):
+    a = Observer()
+    a.gossip("b", **state)
+    a.run(1.0)
+    a.silent.update(silent)
+    a.run(59.0)
+    assert not a.nodes.silences.measure_ongoing(a.now)
+
+
 def test_a_node_is_down_until_its_kernel_replies_after_a_report():
     a = lose_b()
     a.silent.clear()

@@ -139,6 +139,31 @@ async def test_an_idle_port_has_series_and_a_range_shares_one(autojump_clock, no
     assert [(labels[2], value) for labels, value in samples] == [("21", 0), ("range", 0)]
 
 
+async def test_a_reliable_port_of_a_range_gets_its_own_series_if_there_is_room(
+    autojump_clock, node, monkeypatch
+):
+    monkeypatch.setattr(feature, "MAX_SERIES_WITH_RANGES", 2)
+    node.set_services(replace(DNS, ports=tuple(ServicePort("TCP", each) for each in (80, 81, 82))))
+    await node.run(1)
+    second, third = (Port(VIPS["dns"], "TCP", each) for each in (81, 82))
+    await node.run(3, {second: SERVED})
+    await node.run(3, {third: SERVED})
+    await node.run(3, {second: REFUSED})
+    assert {labels[2]: value for labels, value in node.read_metric("replies_total").items()} == {
+        "81": 20,
+        "range": 40,
+    }
+    assert node.read_metric("failures_total") == {(VIPS["dns"], "TCP", "81"): 15}
+
+
+async def test_only_a_port_whose_known_clients_fail_has_an_outage(autojump_clock, node):
+    await node.run(3, {TCP: SERVED, UDP: SERVED})
+    await node.run(101, {TCP: SILENT._replace(of_known_clients=5), UDP: SILENT})
+    assert node.read_metric("outage_seconds") == {(VIPS["dns"], "TCP", "53"): pytest.approx(100)}
+    await node.run(200)
+    assert node.read_metric("outage_seconds") == {}
+
+
 async def test_the_last_attempt_fails_although_no_further_one_comes(autojump_clock, node):
     await node.run(1, {TCP: SILENT, UDP: SILENT})
     await node.run(3)

@@ -98,3 +98,31 @@ def test_old_evidence_expires():
 def test_handshakes_that_stall_serve_nobody():
     report, _ = tell([Attempts(5, 5, stalls_routed=5)] * 5)
     assert (report.state, report.served, report.stalled) == ("", (), ("routed",))
+
+
+KNOWN_SILENT, KNOWN_REFUSED = (each._replace(of_known_clients=1) for each in (SILENT, REFUSED))
+RANGE, RANGES = {"is_on_demand": True}, {"has_source_ranges": True}
+
+
+@pytest.mark.parametrize(
+    ("story", "protocol", "kind", "seconds"),
+    [
+        ([KNOWN_SILENT] * 101, "TCP", {}, 100),
+        ([KNOWN_REFUSED] * 101, "UDP", {}, 100),
+        ([KNOWN_REFUSED] * 101, "TCP", RANGES, 100),
+        ([KNOWN_SILENT] * 101, "TCP", RANGE, 100),
+        (([KNOWN_SILENT] + [QUIET] * 89) * 3, "TCP", {}, 180),  # a rare client
+        ([KNOWN_SILENT] * 101 + [SERVED] + [KNOWN_SILENT] * 6, "TCP", {}, 5),
+        ([KNOWN_SILENT] * 3 + [SILENT, REFUSED] * 60, "TCP", {}, 2),  # a hiccup, and then strangers
+        ([KNOWN_SILENT] * 3 + [QUIET] * 200 + [KNOWN_SILENT] * 3, "TCP", {}, 2),
+        ([KNOWN_SILENT] * 101 + [QUIET] * 200, "TCP", {}, 0),  # the VIP has moved
+        ([SILENT, REFUSED] * 100, "TCP", {}, 0),  # denied hosts, or a scan
+        ([KNOWN_SILENT] * 101, "TCP", RANGES, 0),  # the client's range may have been removed
+        ([KNOWN_REFUSED] * 101, "UDP", RANGE, 0),  # a call has ended
+    ],
+)
+def test_an_outage_lasts_while_known_clients_fail_and_nobody_gets_a_reply(story, protocol, kind, seconds):
+    history = PortHistory(Port("192.0.2.1", protocol, 53))
+    for now, counted in enumerate([SERVED] * 10 + story):
+        history.add(counted, now, **{"has_source_ranges": False, "is_on_demand": False} | kind)
+    assert history.measure_outage(now) == seconds

@@ -54,7 +54,7 @@ class LoadedProgram:
             for key in self.program.maps[name].read():
                 self.program.maps[name].delete(key)
         self.tables.close()
-        for name in ("limits", "counters"):
+        for name in ("limits", "counters", "known_clients"):
             self.program.maps[name].put(bytes(4), bytes(self.program.maps[name].value_size))
         self.program.forget_all_tests()
         self.program.write({"traffic": {}, "ports": {}, "peers": {}, "ping_ranges": {}})

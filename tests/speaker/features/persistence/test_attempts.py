@@ -25,12 +25,13 @@ LAN = ("10.77.0.0/24", "fd77::/64")
 SERVED = {"attempts": 1, "replies": 1, "served_on_lan": 1}
 
 
-def watch(lan, vip, node="a", protocol="TCP", subnets=LAN):
+def watch(lan, vip, node="a", protocol="TCP", subnets=LAN, shows_known=False):
     counters, port = AttemptCounters(lan[node].program), Port(vip, protocol, PORT)
     counters.watch([port], subnets)
 
     def read():
         counted = counters.take_increases().get(port, Attempts())
+        counted = counted if shows_known else counted._replace(of_known_clients=0)
         return {name: count for name, count in counted._asdict().items() if count}
 
     return read
@@ -99,6 +100,37 @@ def test_a_counter_wraps_around(lan, vip):
     read()
     send_syn(lan, vip)
     assert read() == {"attempts": 1}
+
+
+def test_a_client_is_known_only_to_a_port_that_has_served_it(lan, vip):
+    read = watch(lan, vip, shows_known=True)
+    half_open = send_syn(lan, vip)
+    half_open.reply("SA")
+    half_open.send("R")
+    lan.connect(vip)
+    assert "of_known_clients" not in read()
+    send_syn(lan, vip)
+    assert read() == {"attempts": 1, "of_known_clients": 1}
+    stranger = ip_to(vip) / TCP(sport=next(PORTS), dport=PORT, options=MSS)
+    stranger.src = "fd77::99" if ":" in vip else "10.77.0.99"
+    lan.send(stranger)
+    assert read() == {"attempts": 1}
+
+    counters = AttemptCounters(lan["a"].program)
+    counters.watch([other_port := Port(vip, "TCP", PORT + 1)], LAN)
+    lan.send(ip_to(vip) / TCP(sport=next(PORTS), dport=other_port.port, options=MSS))
+    assert counters.take_increases() == {other_port: Attempts(1)}
+
+
+def test_only_a_refusal_counts_for_a_known_udp_client(lan, vip):
+    read = watch(lan, vip, protocol="UDP", shows_known=True)
+    Session(lan, vip).run(1, replies=True)
+    read()
+    (session := Session(lan, vip)).run(1, replies=False)
+    assert read() == {"attempts": 1}
+    error = ICMPv6DestUnreach(code=4) if ":" in vip else ICMP(type=3, code=3)
+    lan["a"].transmit(ip_from(vip) / error / session.datagram)
+    assert read() == {"refusals": 1, "of_known_clients": 1}
 
 
 def test_a_reset_is_no_reply(lan, vip):

@@ -7,10 +7,14 @@
  *
  * A reset or an ICMP error is no reply.  Open TCP connections never come here, and a UDP flow comes at most once a
  * second, however many datagrams it has.  speaker/features/clients/ judges the numbers.
+ *
+ * A client is *known* if the port has served its address before.  So it is no denied host, and no scanner of closed
+ * ports.  A UDP server need not reply, so there only a refusal counts for a known client.
  */
 #pragma once
 
 #include "flows.h"
+#include "hash.h"
 #include "peers.h"
 
 #define KEEPALIVE_PAUSE 9 /* seconds; a client that waits for a reply repeats its datagram sooner */
@@ -26,6 +30,21 @@ enum observation {
     SEEN_STALL = 8,   /* a handshake that does not continue after its SYN-ACK */
     SEEN_REFUSAL = 16, /* a reset for a SYN, or ICMP's "port unreachable" */
 };
+
+/* Returns whether the port has served the flow's client before.  `is_served`: it does so now. */
+static __always_inline bool recognize_client(const struct flow_key *flow, bool is_served)
+{
+    struct known_clients *known = only_entry(&known_clients);
+    if (!known)
+        return false;
+    __u32 hash = HASH(WORDS(flow->client), WORDS(flow->vip), flow->vip_port, flow->protocol);
+    /* The place gives some bits of the hash away, so the tag gets further ones from the address. */
+    __u32 *place = &known->tags[hash % KNOWN_CLIENTS], tag = hash ^ flow->client.words[3];
+    bool is_known = *place == tag;
+    if (is_served && !is_known)
+        *place = tag;
+    return is_known;
+}
 
 /* Counts a packet for its port, and returns false if the port is not watched.  `seen`: enum observation. */
 __noinline int count_for_port(const struct flow_key *flow, __u32 seen)
@@ -43,6 +62,9 @@ __noinline int count_for_port(const struct flow_key *flow, __u32 seen)
         __sync_fetch_and_add(&counts->replies, 1);
     if (seen & SEEN_REFUSAL)
         __sync_fetch_and_add(&counts->refusals, 1);
+    __u32 evidence = seen & (key.protocol == IPPROTO_UDP ? SEEN_REFUSAL : SEEN_ATTEMPT);
+    if (recognize_client(flow, seen & SEEN_SERVED) && evidence)
+        __sync_fetch_and_add(&counts->of_known_clients, 1);
     if (!(seen & (SEEN_SERVED | SEEN_STALL)))
         return true;
 

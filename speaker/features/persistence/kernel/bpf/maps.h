@@ -30,6 +30,13 @@ struct hints {
     __u8 of_hash[1 << HINT_BITS]; /* enum hint_flag */
 };
 
+#define KNOWN_CLIENTS 8192
+
+/* Hashes of a client's address and a port that has served it.  Each one replaces the last in its place. */
+struct known_clients {
+    __u32 tags[KNOWN_CLIENTS];
+};
+
 /* The state of the search for one UDP datagram, of which the speaker holds a copy.  See spares.h. */
 struct spare {
     node_t asked;  /* the node that got the datagram last */
@@ -74,6 +81,7 @@ CACHE(struct flow_key, struct flow, 16384) recent SEC(".maps");       /* connect
 CACHE(struct flow_key, struct flow, 4096) fragments SEC(".maps");     /* the node of each first fragment */
 CACHE(struct flow_key, struct arrival, 4096) unclaimed SEC(".maps");
 CACHE(__u64, struct spare, 4096) spares SEC(".maps");                 /* by a hash of the datagram */
+SINGLE(struct known_clients) known_clients SEC(".maps");
 SINGLE(struct limits) limits SEC(".maps");
 MAP(BPF_MAP_TYPE_PERCPU_ARRAY, 0, __u32, struct counters, 1) counters SEC(".maps");
 MAP(BPF_MAP_TYPE_PERCPU_HASH, BPF_F_NO_PREALLOC, node_t, struct traffic, 4096) traffic SEC(".maps");

@@ -276,6 +276,7 @@ struct attempts {
     __u32 served_routed;  /* for all others */
     __u32 stalls_on_lan;
     __u32 stalls_routed;
+    __u32 of_known_clients; /* their attempts; for UDP, their refusals */
 };
 
 /* With --balance: what this node has given to another one.  Each CPU has its own. */
