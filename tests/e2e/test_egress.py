@@ -127,6 +127,7 @@ def test_a_pod_sends_before_its_service_has_a_ready_endpoint(lab):
     lab.check(lab.open_calls(lab.start_pods()))
 
 
+@pytest.mark.long
 def test_a_drain_a_move_an_upgrade_and_a_cut_end_no_connection(lab):
     lab.move("node-1")
     pods = lab.start_pods()

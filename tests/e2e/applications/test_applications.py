@@ -13,7 +13,7 @@ from tests.e2e.applications.sessions import connect
 from tests.e2e.applications.site import open_site
 from tests.tools.waiting import eventually
 
-pytestmark = [pytest.mark.system, pytest.mark.root]
+pytestmark = [pytest.mark.long, pytest.mark.root]
 
 MOVABLE = (DATABASE, DNS, VNC)
 """An FTP session has several connections, so its VIP must not move while it is open."""
@@ -46,7 +46,7 @@ def read_traces(site):
     return {server.name: (site.read_log(server), site.count_arrivals(server)) for server in SERVERS}
 
 
-@pytest.mark.parametrize("runs", [2, pytest.param(20, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
+@pytest.mark.parametrize("runs", [2, pytest.param(20, marks=pytest.mark.timeout(1800))])
 def test_why_status_and_doctor_reach_no_server(site, runs):
     for _ in range(runs):
         with ExitStack() as stack:  # dnsmasq ends a connection after a few minutes
@@ -78,7 +78,6 @@ def test_a_datagram_would_leave_a_trace(site, stack):
 
 
 @pytest.mark.parametrize("is_cordoned", [False, True], ids=["plain", "cordoned"])
-@pytest.mark.variants
 def test_sessions_survive_an_upgrade_and_vips_stay_with_their_pods(site, stack, sessions, is_cordoned):
     pods_node = site.pods[DATABASE][0].node
     if is_cordoned:
@@ -93,7 +92,6 @@ def test_sessions_survive_an_upgrade_and_vips_stay_with_their_pods(site, stack, 
     site.use(sessions)
 
 
-@pytest.mark.long
 def test_sessions_survive_when_a_cordon_moves_their_vips_to_a_second_pod(site, stack, sessions):
     node = site.pods[DATABASE][0].node
     for server in MOVABLE:
@@ -107,7 +105,6 @@ def test_sessions_survive_when_a_cordon_moves_their_vips_to_a_second_pod(site, s
     site.use(sessions)
 
 
-@pytest.mark.long
 def test_clients_that_reconnect_at_once_to_a_replaced_pod_keep_their_sessions(site, stack):
     node = site.find_other_node(*(pod.node for [pod] in site.pods.values()))
     sessions, before = [], [site.find_responders(server) for server in SERVERS]

@@ -135,6 +135,7 @@ def test_after_a_signal_it_cleans_up_and_reports_the_finished_steps(site):
     assert not list(netns.members(site.lan))
 
 
+@pytest.mark.long
 def test_it_measures_a_power_off_without_the_api_and_then_the_return(site):
     drill = site.start(site.lan, "--power-off", "--node=node-1", "--node=node-3")
     site.wait_for(drill, "Cut the power or the cable of node-3")
