@@ -55,6 +55,6 @@ class Network:
         if not self._is_used(port):
             raise _error(errno.ECONNREFUSED)
         client, server = trio.testing.memory_stream_pair()
-        vars(server)["socket"] = _socket(0)
+        vars(server).update(socket=_socket(0), setsockopt=lambda *_: None)
         self._listeners[port].backlog.send_nowait(server)
         return client
