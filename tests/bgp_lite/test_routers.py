@@ -323,7 +323,6 @@ def bfd_process(started: ExitStack, routers: Routers, host: int, *peers: str) ->
 
 
 @pytest.mark.alone
-@pytest.mark.long
 def test_a_crash_with_graceful_restart_changes_no_route(routers: Routers, started: ExitStack) -> None:
     """After kill -9 and a new start, the routes in the routers' kernels are unchanged.  BFD keeps running."""
     frr, bird, gobgp = routers.frr, routers.bird, routers.gobgp
@@ -355,7 +354,6 @@ def test_a_crash_with_graceful_restart_changes_no_route(routers: Routers, starte
 
 
 @pytest.mark.alone
-@pytest.mark.long
 def test_a_blocked_announcer_does_not_affect_bfd_in_another_process(
     routers: Routers, started: ExitStack
 ) -> None:

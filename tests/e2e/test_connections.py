@@ -99,7 +99,6 @@ async def test_connections_outlive_the_speaker_of_a_cordoned_node_and_are_reset_
                 sock.recv(4096)
 
 
-@pytest.mark.long
 async def test_remove_bpf_leaves_no_program_state_file_or_pinned_map():
     async with open_client(("IPv4",), bpffs=True) as client:
         cluster, node = client.cluster, "node-1"

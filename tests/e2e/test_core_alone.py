@@ -15,7 +15,7 @@ from tests.e2e.migration import releases
 from tests.e2e.migration.stage import open_stage
 from tests.tools.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture

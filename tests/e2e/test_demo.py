@@ -82,7 +82,6 @@ def test_all_scenarios_on_three_nodes(tmp_path: Path) -> None:
     assert len(list(picture.iter("{http://www.w3.org/2000/svg}rect"))) > 20
 
 
-@pytest.mark.long
 def test_the_default_scenarios_reset_connections_only_at_the_power_off(tmp_path: Path) -> None:
     report = run_demo(tmp_path, "--record", str(tmp_path / "demo.svg"))
     assert [scenario["name"] for scenario in report["scenarios"]] == list(STORY)

@@ -13,7 +13,7 @@ from tests.e2e.migration.stage import open_stage
 from tests.e2e.web import Web
 from tests.tools.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.system
 
 PLANTED_TASK = """
 

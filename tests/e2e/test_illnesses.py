@@ -15,7 +15,6 @@ from tests.tools.waiting import until
 pytestmark = pytest.mark.system
 
 
-@pytest.mark.long
 async def test_a_node_that_forwards_nothing_loses_its_vip_and_is_named_until_its_repair():
     async with open_web(serving_tests=True) as web:
 

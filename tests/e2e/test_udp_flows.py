@@ -107,7 +107,6 @@ async def upgrade(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("bpffs", [False, True], ids=["conntrack", "bpffs"])
-@pytest.mark.variants
 async def test_long_udp_flows_keep_their_pod_and_source(bpffs: bool) -> None:
     cluster = PatientCluster(run_directory.create(), ClusterSettings(3, SERVICES, bpffs=bpffs))
     try:

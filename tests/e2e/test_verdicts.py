@@ -18,7 +18,6 @@ from lab.nemesis.topology import Platform, Topology
 pytestmark = [pytest.mark.system, pytest.mark.timeout(400)]
 
 
-@pytest.mark.long
 def test_a_plugin_that_drops_the_replies_is_named():
     """Like Cilium, it drops packets for a VIP's other ports.  The remedy is a setting of Cilium."""
     topology = Topology(platform=Platform(plugin="ebpf-dropping"))
@@ -28,7 +27,6 @@ def test_a_plugin_that_drops_the_replies_is_named():
     assert "defaultLBServiceIPAM=none" in result.conclusions[1]
 
 
-@pytest.mark.long
 def test_a_storage_lan_is_named_and_its_exemption_ends_the_fault():
     """LAN 2 (10.52.0.0/24) has no router.  To an exempt LAN, pods do not send from the VIP on LAN 1."""
     broken = Topology(platform=Platform(), lans=2, pod_lan=2, workload="calls-and-dead-ends")
@@ -52,7 +50,6 @@ def test_replies_to_clients_prove_that_udp_works_and_a_pool_in_no_subnet_is_name
     assert broken.conclusions[0].startswith("It does not work: 10.99.0.")
 
 
-@pytest.mark.long
 def test_one_port_of_many_is_named_if_it_is_dead_or_filtered():
     many = Topology(
         platform=Platform(single_node=True), workload="no-pods", protocols=("TCP", "UDP"), extra_ports=50

@@ -13,7 +13,7 @@ from tests.e2e.applications.sessions import connect
 from tests.e2e.applications.site import open_site
 from tests.tools.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.root]
+pytestmark = [pytest.mark.system, pytest.mark.root]
 
 MOVABLE = (DATABASE, DNS, VNC)
 """An FTP session has several connections, so its VIP must not move while it is open."""
@@ -46,7 +46,7 @@ def read_traces(site):
     return {server.name: (site.read_log(server), site.count_arrivals(server)) for server in SERVERS}
 
 
-@pytest.mark.parametrize("runs", [2, pytest.param(20, marks=pytest.mark.timeout(1800))])
+@pytest.mark.parametrize("runs", [2, pytest.param(20, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
 def test_why_status_and_doctor_reach_no_server(site, runs):
     for _ in range(runs):
         with ExitStack() as stack:  # dnsmasq ends a connection after a few minutes

@@ -17,7 +17,6 @@ from tests.e2e.dead_nodes.resets import ask_until_reset, assert_untouched, wait_
 from tests.e2e.dead_nodes.servers import TARGET_PORTS
 from tests.e2e.dead_nodes.services import LOAD_BALANCER, Endpoint, Pod, Port, Service
 from tests.e2e.dead_nodes.site import OBSERVER, Addresses, Site, open_site
-from tests.tools.extended import extended
 from tests.tools.waiting import eventually, wait_until
 
 pytestmark = pytest.mark.system
@@ -65,7 +64,7 @@ class Shop(NamedTuple):
         return {reply.pod for each in replies.values() for reply in each}
 
 
-@pytest.fixture(scope="module", params=[extended("routed pods"), "pods on a bridge"])
+@pytest.fixture(scope="module", params=["routed pods", "pods on a bridge"])
 def shared_shop(kube_programs, request):
     with open_site(kube_programs, 4, {}, has_bridges="bridge" in request.param) as site:
         nodes = dict.fromkeys(["caller", "proxy", "denied"], OBSERVER)

@@ -105,7 +105,6 @@ def test_a_silent_owners_clients_are_reset_and_after_its_return_their_servers(si
     assert not {flow.getsockname()[0] for flow in connections["single"] if flow.getsockname()[0] in logs}
 
 
-@pytest.mark.long
 def test_a_drain_can_close_the_connections(site, connections, capsys):
     kubeconfig = "--kubeconfig", str(site.kubeconfig)
     flags = "--wait-for-connections", "--connections-timeout", "1", "--close-connections"

@@ -5,7 +5,7 @@ import trio
 
 from tests.e2e.drill.site import open_site
 
-pytestmark = [pytest.mark.long, pytest.mark.root]
+pytestmark = [pytest.mark.system, pytest.mark.root]
 
 
 def test_the_power_off_is_the_whole_drill():

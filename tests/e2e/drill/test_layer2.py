@@ -72,7 +72,6 @@ def test_a_router_that_ignores_gratuitous_arp_is_named_although_nothing_is_lost(
     assert (step["probes_lost"], step["connections_kept"], step["entered_ms"]) == (0, 20, None)
 
 
-@pytest.mark.long
 def test_a_router_that_only_refreshes_its_cache_fails_too(site):
     add_pool(site, "single", "172.30.0.170/32")
     with site.ignoring_gratuitous_arp():
@@ -85,7 +84,6 @@ def test_a_router_that_only_refreshes_its_cache_fails_too(site):
     assert result["verdict"].startswith("your router followed the move only after")
 
 
-@pytest.mark.long
 def test_on_the_lan_it_shows_and_saves_the_frames_of_a_move_to_a_cordoned_node(site):
     site.cluster.kubelet.cordon("node-2", True)
     try:
@@ -97,7 +95,6 @@ def test_on_the_lan_it_shows_and_saves_the_frames_of_a_move_to_a_cordoned_node(s
     assert any(ICMPv6ND_NA in frame for frame in rdpcap(str(site.report / "frames.pcap")))
 
 
-@pytest.mark.long
 def test_a_second_drill_never_moves_the_same_address(site):
     add_pool(site, "small", "172.30.0.180/31")
     flags = "--pool=small", "--node=node-1"
@@ -108,7 +105,6 @@ def test_a_second_drill_never_moves_the_same_address(site):
     assert "try again in" in line
 
 
-@pytest.mark.long
 def test_a_client_without_a_route_gets_one_line(site):
     netns.ip(site.outside, "route add unreachable 172.30.0.192/26")
     try:
@@ -119,13 +115,11 @@ def test_a_client_without_a_route_gets_one_line(site):
     assert "it has no route there" in line
 
 
-@pytest.mark.long
 def test_a_power_cut_that_never_comes_is_no_success(site):
     result = site.finish(site.start(site.lan, "--power-off", "--wait=1"), 1)
     assert "no failover was measured" in result["verdict"]
 
 
-@pytest.mark.long
 def test_after_a_signal_it_cleans_up_and_reports_the_finished_steps(site):
     drill = site.start(site.lan, "--power-off")
     site.wait_for(drill, "Cut the power")
@@ -135,7 +129,6 @@ def test_after_a_signal_it_cleans_up_and_reports_the_finished_steps(site):
     assert not list(netns.members(site.lan))
 
 
-@pytest.mark.long
 def test_it_measures_a_power_off_without_the_api_and_then_the_return(site):
     drill = site.start(site.lan, "--power-off", "--node=node-1", "--node=node-3")
     site.wait_for(drill, "Cut the power or the cable of node-3")

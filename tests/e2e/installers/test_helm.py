@@ -119,7 +119,6 @@ def test_an_upgrade_deletes_a_pool_in_use_only_after_a_confirmation(site, tool):
     assert not site.list(POOLS)
 
 
-@pytest.mark.long
 def test_an_upgrade_renames_a_pool_only_with_its_advertisement(site, tool):
     def values(name, advertised):
         pools = {name: POOL["ipAddressPools"]["lan"]}
@@ -133,7 +132,6 @@ def test_an_upgrade_renames_a_pool_only_with_its_advertisement(site, tool):
     assert site.metadata("uid", POOLS).keys() == {"office"}
 
 
-@pytest.mark.long
 def test_an_upgrade_deletes_the_last_advertisement_in_use_only_after_a_confirmation(site, tool):
     fields = {"labels": {"net": "lan"}, "annotations": {"helm.sh/resource-policy": "keep"}}
     pools = {"ipAddressPools": {"lan": POOL["ipAddressPools"]["lan"] | fields}}
@@ -161,7 +159,6 @@ def test_an_upgrade_deletes_the_last_advertisement_in_use_only_after_a_confirmat
     assert site.list(POOLS)
 
 
-@pytest.mark.long
 def test_a_users_chart_has_a_pool_as_a_template(site, tool):
     write_parent_chart(site, "metallb", README_POOL)
     tool.helm("install site own", {})
@@ -181,14 +178,12 @@ def test_a_users_chart_has_a_pool_as_a_template(site, tool):
 
 
 @pytest.mark.parametrize("alias", [pytest.param("crier", marks=pytest.mark.long), "metallb"])
-@pytest.mark.long
 def test_no_crd_is_created_if_the_values_say_so(site, tool, alias):
     write_parent_chart(site, alias, "")
     tool.helm("install site own", {alias: {"crds": {"enabled": False}}})
     assert site.list(CRDS) == []
 
 
-@pytest.mark.long
 def test_a_migration_with_the_printed_step_and_recreate(site):
     """Earlier versions of the manual prescribed Recreate.  MetalLB's unused FRR-K8s is deleted."""
     tool = Helm4(site)
@@ -230,7 +225,6 @@ def test_frr_k8s_is_deleted_only_if_it_is_unused_or_the_user_agrees(site, tool):
     assert site.metadata("uid", WORKLOADS["DaemonSet"]).keys() == {"metallb-speaker"}
 
 
-@pytest.mark.long
 def test_speakers_take_over_a_kept_frr_k8s_and_can_leave_it_later(site, tool):
     tool.install_metallb(Metallb())
     site.create_unchecked(BGP_PEER_OBJECTS, PEER)
@@ -274,7 +268,6 @@ def test_helm_4_migrates_a_release_of_helm_3_without_preparation(site):
     assert site.conversion() == "None"  # the CRD of BGPPeer has no conversion webhook
 
 
-@pytest.mark.long
 def test_a_trial_beside_metallb(site, tool):
     """The speakers' host ports must differ.  The last line fails if it calls MetalLB's absent webhook."""
     tool.install_metallb(Metallb())
@@ -291,7 +284,6 @@ def test_a_trial_beside_metallb(site, tool):
     site.kube.kubectl("apply", "--filename=-", stdin=README_POOL.replace(SYSTEM, "crier"))
 
 
-@pytest.mark.long
 def test_frr_is_refused_only_while_bgpextras_needs_it(site):
     tool, values = Helm3(site), chart_values()
     values["speaker"] = values.get("speaker", {}) | {"frr": {"enabled": True}}

@@ -46,7 +46,7 @@ def test_a_rotation_changes_the_key_that_the_speakers_mount(site, tool, name):
 
 
 @pytest.mark.parametrize("tool", [ClientSide, Helm3])
-@pytest.mark.long
+@pytest.mark.variants
 def test_the_steps_without_a_chart_value_find_the_speakers(site, tool):
     tool(site).install()
     site.run(find_block(MIGRATING, "minReadySeconds"))

@@ -42,7 +42,7 @@ from tests.e2e.installers.tools import (
 from tests.e2e.migration import releases
 
 STARTS = (Metallb(), Metallb(mode="native"), Metallb("0.14.9", "frr"), Metallb("0.13.12", "frr"))
-QUICK = {(Helm4, Metallb())}
+QUICK = {(tool, Metallb()) for tool in (Helm4, ServerSide)}
 """The migrations without the marker `long`."""
 MIGRATIONS = [
     pytest.param("current", tool, start, marks=() if (tool, start) in QUICK else pytest.mark.long)

@@ -71,7 +71,6 @@ def test_routers_drop_a_dead_node_while_its_sessions_are_up(stage: Stage) -> Non
     wait_for_hops(stage, stage.addresses)
 
 
-@pytest.mark.long
 def test_all_nodes_share_the_traffic_after_a_rollback_and_an_upgrade(stage: Stage, tmp_path: Path) -> None:
     older_speaker = releases.programs(releases.RELEASES[-1], tmp_path).speaker
     announce_with_gossip_failover(stage)

@@ -73,7 +73,6 @@ def neighbor_commands(stage: Stage, *commands: str, undo: tuple[str, ...]) -> It
             stage.frr.do(f"router bgp {stage.frr.asn}", *(each.format(address) for each in undo))
 
 
-@pytest.mark.long
 def test_a_vip_whose_route_the_router_does_not_accept_is_unanswered(stage: Stage) -> None:
     stage.make("BFDProfile", "calm", receiveInterval=350, transmitInterval=350)
     towards = stage.towards(stage.frr, dualStackAddressFamily=True, bfdProfile="calm")

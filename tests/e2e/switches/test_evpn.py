@@ -13,7 +13,7 @@ from lab.switches.managed import block_port
 from tests.e2e.switches.site import NODES, SERVICE, Site, open_site
 from tests.tools.waiting import eventually, wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.system
 
 ISOLATION_TIME = 0.5
 """Seconds for which an uplink stays silent after its node has noticed that."""

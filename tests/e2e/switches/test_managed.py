@@ -50,7 +50,6 @@ def test_a_restart_stays_below_the_limit_of_arp_inspection(site: Site) -> None:
 
 
 @pytest.mark.parametrize("has_firewall", [False, True])
-@pytest.mark.variants
 def test_a_node_keeps_its_vips_in_a_restart_although_arp_probes_are_dropped(
     site: Site, has_firewall: bool
 ) -> None:
