@@ -642,11 +642,11 @@ def hiding(directory: Path) -> list[str]:
     return ["unshare", "--mount", "--propagation", "private", "sh", "-c", hide, "sh", str(directory)]
 
 
-def fetch_page(namespace: str, path: str) -> bytes:
+def fetch_page(namespace: str, path: str, timeout: float = STATUS_TIMEOUT) -> bytes:
     """Return a page of a host's speaker or controller; b"" if it is starting, has ended, or is stopped."""
 
     def fetch() -> bytes:
-        connection = http.client.HTTPConnection("127.0.0.1", STATUS_PORT, timeout=STATUS_TIMEOUT)
+        connection = http.client.HTTPConnection("127.0.0.1", STATUS_PORT, timeout=timeout)
         try:
             connection.request("GET", path)
             response = connection.getresponse()

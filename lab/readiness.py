@@ -109,6 +109,7 @@ def _find_path_problems(
     yield from (
         f"{node} has no session with {s['peer']}" for s in status["bgp"] if s["state"] != "Established"
     )
+    yield from (f"{node} waits until {s['waits_until']}" for s in status["bgp"] if s.get("waits_until"))
     enabled = {name for name, each in speakers.items() if each.get("keeping", {}).get("enabled")}
     if node not in enabled or has_persistence is None:
         return

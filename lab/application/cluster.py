@@ -109,7 +109,7 @@ class ApplicationCluster(Cluster):
         return [*command, f"--cluster-cidr={','.join(POD_NETWORKS)}"]
 
     def _backend_command(self, host: Host) -> list[str]:  # noqa: ARG002  (real pods replace the backend)
-        return ["sleep", "infinity"]
+        return ["sh", "-c", "echo serving && exec sleep infinity"]
 
     def start_speaker(self, name: str, more: Mapping[str, str] | None = None) -> LabProcess:
         return super().start_speaker(name, {**self._exclude_pod_interfaces(), **(more or {})})

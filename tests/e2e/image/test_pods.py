@@ -9,7 +9,6 @@ Services; `bpffs` gives the nodes a BPF file system.  `Workloads` starts the pod
 
 from __future__ import annotations
 
-import http.client
 import re
 import shutil
 import signal
@@ -21,8 +20,7 @@ from typing import Any
 import pytest
 import trio
 
-from lab.cluster import ClusterSettings
-from lab.host import netns
+from lab.cluster import ClusterSettings, fetch_page
 from lab.host.process import LabProcess, descendants
 from lab.kube import KubePrograms
 from lab.node.pods import Workloads
@@ -74,15 +72,7 @@ def check_controller(process: LabProcess) -> None:
 
 
 def page(namespace: str) -> str:
-    def fetch() -> str:
-        connection = http.client.HTTPConnection("127.0.0.1", 17472, timeout=PATIENCE)  # the health port
-        try:
-            connection.request("GET", "/metrics")
-            return connection.getresponse().read().decode()
-        finally:
-            connection.close()
-
-    return netns.inside(namespace, fetch)
+    return fetch_page(namespace, "/metrics", PATIENCE).decode()
 
 
 def check_page(text: str, wanted: Mapping[str, tuple[str, tuple[str, ...]]]) -> None:

@@ -18,7 +18,7 @@ from typing import Any
 
 from crier.inspect.pod_client import VIEWER
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
-from lab.cluster import API_PORT, STATUS_PORT, _read_line
+from lab.cluster import API_PORT, _read_line, fetch_page
 from lab.host import netns, run_directory
 from lab.host.process import LabProcess, Processes, entry_point
 from lab.kubeconfig import write_kubeconfig
@@ -358,18 +358,7 @@ class Stage:
         return dict(json.loads(self.fetch(node, path) or "{}"))
 
     def fetch(self, node: str, path: str) -> str:
-        def get() -> str:
-            connection = http.client.HTTPConnection("127.0.0.1", STATUS_PORT, timeout=5)
-            try:
-                connection.request("GET", path)
-                return connection.getresponse().read().decode()
-            finally:
-                connection.close()
-
-        try:
-            return netns.inside(self.lan.nodes[node].netns, get)
-        except OSError, http.client.HTTPException:
-            return ""
+        return fetch_page(self.lan.nodes[node].netns, path, timeout=5).decode()
 
     def session(self, node: str, peer: str) -> dict[str, Any]:
         """Return the state of a session from the speaker's `/status`, or {} if there is none."""
