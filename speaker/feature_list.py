@@ -206,6 +206,12 @@ DHCP: Final = FeatureEntry(
     fallback="resign_as_dhcp_client",
     needs=(DYNAMIC_POOLS,),
 )
+INCIDENTS: Final = FeatureEntry(
+    "the record of incidents",
+    "incidents.feature:IncidentWitness",
+    is_configured=lambda _: True,
+    safe_state="this speaker reports no incident",
+)
 
 FEATURES: Final = (
     DEAD_NODES,
@@ -223,6 +229,7 @@ FEATURES: Final = (
     DYNAMIC_POOLS,
     LAN_PREFIX,
     DHCP,
+    INCIDENTS,
 )
 
 

@@ -24,6 +24,7 @@ import trio
 from crier.kube.applied_versions import AppliedVersions
 from crier.kube.client import Api
 from crier.kube.events import Recorder
+from crier.kube.model.incidents import Connections
 from crier.kube.model.node import list_addresses
 from crier.ops import heap, logs, process_metrics
 from crier.ops.containment import Failures
@@ -112,7 +113,7 @@ class ControlPlane:
             watches,
             api,
             record=self._record_event,
-            sessions_changed=self._send_bfd_peers,
+            sessions_changed=self._handle_bgp_sessions,
             turns_changed=self._publish_node_facts,
             replan=self._plan_due.set,
             kube_proxy_works=lambda: self._kube_proxy.works,
@@ -163,6 +164,7 @@ class ControlPlane:
             find_persistent_peers=self._find_persistent_peers,
             is_provisional=lambda flow: self.features.is_provisional(flow),  # noqa: PLW0108
             take_client_attempts=lambda: self.features.take_client_attempts(),  # noqa: PLW0108
+            report_connections=self._report_connections,
             send=link.send,
             record_event=self._record_event,
             count_api_error=self.metrics.api_errors.add,
@@ -281,9 +283,13 @@ class ControlPlane:
     def _record_event(self, event: events.Event) -> None:
         self._recorder.record(event.about, event.type, event.reason, event.message, event.facts)
 
-    def _send_bfd_peers(self) -> None:
-        # This method and the next two exist because their targets are created after their callers.
+    def _handle_bgp_sessions(self) -> None:
+        # This method and the next three exist because their targets are created after their callers.
         self.sender.send_bfd_peers()
+        self.features.notify(lambda feature: feature.handle_bgp_sessions())
+
+    def _report_connections(self, node: str, connections: Connections) -> None:
+        self.features.notify(lambda feature: feature.handle_affected_connections(node, connections))
 
     def _publish_node_facts(self) -> None:
         self.reporter.publish_node_facts()

@@ -20,10 +20,11 @@ from crier.election.cluster_state import ClusterView
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.move_tests import Tally, Verdict
 from crier.inspect.port_clients import Port
-from crier.inspect.speaker_documents import SpeakerDocument
+from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
+from crier.kube.model.incidents import Connections
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import PoolObject, ResolvePools
@@ -109,6 +110,9 @@ class BgpRoutes(Protocol):
     def announced(self) -> Mapping[str, tuple[str, ...]]:
         """The addresses of each Service that this node announces by BGP."""
 
+    @property
+    def sessions(self) -> Sequence[SpeakerBgpSession]: ...
+
     def has_peers(self, node: Node | None) -> bool | None:
         """Return whether a BGPPeer selects a node; None while the configuration has not been read."""
 
@@ -145,6 +149,8 @@ class Context(NamedTuple):
     """Asks the features with `Feature.is_provisional`."""
     take_client_attempts: Callable[[], Mapping[Port, Tally]]
     """Asks the features with `Feature.take_client_attempts`."""
+    report_connections: Callable[[str, Connections], None]
+    """Tells the features with `Feature.handle_affected_connections`."""
     send: Callable[[ControlPlaneMessage], None]
     """Sends a message to the data plane."""
     record_event: Callable[[Event], None]
@@ -184,6 +190,12 @@ class Feature:
 
     def handle_node_leases(self) -> None:
         """React to a change of the speakers' Leases."""
+
+    def handle_bgp_sessions(self) -> None:
+        """React to a change of this node's BGP sessions."""
+
+    def handle_affected_connections(self, node: str, connections: Connections) -> None:
+        """Note what a feature has done to connections because a node was silent."""
 
     def handle_failing_ports(self, failing: FailingPorts) -> None:
         """React to a peer's request for a test."""

@@ -52,6 +52,7 @@ class _Runner(FeatureRunner[Feature]):
         self.call(lambda feature: feature.handle_vip_statuses(), None)
         self.call(lambda feature: feature.handle_speaker_pods(), None)
         self.call(lambda feature: feature.handle_node_leases(), None)
+        self.call(lambda feature: feature.handle_bgp_sessions(), None)
         self._context.replan()
 
     async def _fall_back(self) -> None:

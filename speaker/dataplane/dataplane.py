@@ -115,7 +115,7 @@ class DataPlane:
         self.gossip = self._make_gossip(config) if config is not None else None
         look_up = self.gossip.node if self.gossip is not None else None
         self.core = core = DataPlaneCore(settings, look_up, trio.current_time(), random.SystemRandom())
-        self.ownership = core.ownership
+        self.ownership, core.started_at = core.ownership, int(time.time())
         if config is not None:
             core.own.gossip_address = (config.advertise or config.bind)[0]
         self.pings = KernelPings()

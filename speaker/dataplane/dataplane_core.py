@@ -152,6 +152,8 @@ class DataPlaneCore:
         self.reboots = RebootWatch(me)
         self._reminders = Reminders(fast_rng)
         self._neighbor_refresh = NeighborRefresh(self.ownership.budget)
+        self.started_at = 0
+        """Unix time of this speaker's start, which the driver sets."""
         self.leaves_gossip = False
         """True if the driver must announce that this member leaves."""
         self._handled_view = self.peers.view
@@ -479,6 +481,7 @@ class DataPlaneCore:
             unheard=self.self_checks.own_node.faulty_networks,
             cut_off=self.self_checks.own_node.cut_off_networks,
             start_id=self._start_id,
+            started_at=self.started_at,
         )
         self.peers.own_link_hiccups = self.own.link_hiccups.given_up
         if metadata != self.own.metadata:

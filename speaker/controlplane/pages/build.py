@@ -315,7 +315,7 @@ def find_shares(weights: NodeWeights) -> dict[str, float]:
 def _describe_member(member: MemberStatus) -> SpeakerMember:
     fields = asdict(member)
     del fields["stopping"], fields["bid"]  # only BGP failover reads them, and its result is in the sessions
-    del fields["crashed"], fields["start_id"]
+    del fields["crashed"], fields["start_id"], fields["started_at"]
     return SpeakerMember(**fields)
 
 

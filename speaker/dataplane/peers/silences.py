@@ -85,6 +85,10 @@ class SilenceLog:
             for node, ended in most_first[:MAX_REPORTED_NODES]
         }
 
+    def list_ages(self, now: float) -> dict[str, float]:
+        """Return the seconds of each present silence, whoever is to blame."""
+        return {node: now - each.since for node, each in self._ongoing.items()}
+
     def measure_ongoing(self, now: float) -> dict[str, float]:
         """Return the seconds of each present silence of a node that is down, unless this node is to blame."""
         seconds = {

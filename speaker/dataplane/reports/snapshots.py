@@ -296,6 +296,7 @@ class StatusReports:
             shutting_down,
             by_address,
             self._own.network.is_connected,
+            self._silences.list_ages(trio.current_time()),
         )
 
     async def _addresses(self) -> NodeAddresses:

@@ -53,7 +53,8 @@ class DeadNodeAvoidance(Feature):
         self._timeline = Timeline(settings.node_name, settings.connection_wait)
         self._kube_proxy = KubeProxyView(context)
         self._update_due, self._check_due = Wakeup(), Wakeup()
-        self._kernel = Kernel(Installation.of(settings).dead_nodes_table, self._update_due.set)
+        table = Installation.of(settings).dead_nodes_table
+        self._kernel = Kernel(table, self._update_due.set, context.report_connections)
         self._rng = random.Random()
         self._pools = PoolIndex(())
         self._phases: dict[str, Phase] = {}

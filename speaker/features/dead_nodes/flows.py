@@ -8,6 +8,7 @@ gets a *prompt* (`crier/net/prompts.py`).
 from __future__ import annotations
 
 import socket
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
@@ -71,6 +72,9 @@ class Remainder:
     """The entries with `Action.MOVE_IF_PROVISIONAL`."""
     orphans: list[FlowTuple] = field(default_factory=list)
     """The reply tuples of the entries with `Action.RESET`."""
+    moved: Counter[bytes] = field(default_factory=Counter)
+    reset: Counter[bytes] = field(default_factory=Counter)
+    """The numbers of flows by their pod.  Each round counts the connections that are still open."""
 
 
 def apply_detours(detours: Mapping[Frontend, Detour], *, is_last: bool = False) -> Remainder:
@@ -99,11 +103,13 @@ def _sort_out(
         detour = detours.get(_find_frontend(entry))
         match choose_action(entry, detour) if detour else Action.KEEP:
             case Action.MOVE:
+                remainder.moved[entry.reply.source] += 1
                 yield entry
             case Action.RESET if is_last:
                 yield entry
             case Action.RESET:
                 _prompt_client(prompter, entry)
+                remainder.reset[entry.reply.source] += entry.tcp_state < TCP_TIME_WAIT
                 if entry.tcp_state != TCP_TIME_WAIT and len(remainder.orphans) < MAX_ORPHANS:
                     remainder.orphans.append(entry.reply)
             case Action.MOVE_IF_PROVISIONAL if len(remainder.unreplied) < MAX_UNREPLIED:
@@ -114,6 +120,11 @@ def find_unused(frontends: AbstractSet[Frontend]) -> set[Frontend]:
     """Return those of these pods from which no open connection is redirected.  Raises OSError."""
     used = {_find_frontend(each) for each in _find_redirected(frontends) if each.tcp_state < TCP_TIME_WAIT}
     return set(frontends) - used
+
+
+def count_redirected(frontends: AbstractSet[Frontend]) -> Counter[bytes]:
+    """Return the numbers of redirected connections that conntrack still knows, by pod.  Raises OSError."""
+    return Counter(each.original.destination for each in _find_redirected(frontends))
 
 
 def prompt_redirected(frontends: AbstractSet[Frontend]) -> list[Entry]:

@@ -7,7 +7,8 @@ Until then, the redirect is *closing*, and the table stays.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections import Counter
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -15,6 +16,7 @@ from typing import Final
 
 import trio
 
+from crier.kube.model.incidents import Connections
 from crier.net import conntrack, prompts
 from crier.net.conntrack import FlowTuple
 from crier.net.nftables import lease
@@ -23,7 +25,7 @@ from crier.net.nftables.table import KernelTable
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from speaker.features.dead_nodes import flows, rules
-from speaker.features.dead_nodes.plan import Frontend, Plan
+from speaker.features.dead_nodes.plan import Frontend, Kind, Plan
 from speaker.features.dead_nodes.port_pods import Backend
 from speaker.features.dead_nodes.rounds import Orphans, Rounds
 
@@ -39,7 +41,13 @@ this multiple of a search's duration."""
 class Kernel:
     """Owns the table.  One task calls its methods, and another runs `follow_flows`."""
 
-    def __init__(self, table_name: str, request_write: Callable[[], None]) -> None:
+    def __init__(
+        self, table_name: str, request_write: Callable[[], None], report: Callable[[str, Connections], None]
+    ) -> None:
+        """`report` gets the numbers of the connections that were affected because of a node."""
+        self._report = report
+        self._uncounted: dict[Frontend, str] = {}
+        """The redirects that have ended, each with the node of its pod."""
         self._kernel, self._request_write = KernelTable(table_name), request_write
         self.has_table = False
         self._plan = Plan()
@@ -85,7 +93,10 @@ class Kernel:
         self.finished &= {(each.address, each.port) for each in finishing}
         if finishing - before.list_finishing():
             self._census_at = now
-        if self._closing or now >= self._find_next_work():
+        for frontend, detour in before.detours.items() if plan is not before else ():
+            if detour.kind is Kind.POD and frontend not in plan.detours:
+                self._uncounted[frontend] = before.watched.get(frontend.address, "")
+        if self._closing or self._uncounted or now >= self._find_next_work():
             self._flows_due.set()
 
     def handle_gone_nodes(self, gone: Container[str]) -> None:
@@ -107,6 +118,7 @@ class Kernel:
             await self._flows_due.wait(self._find_next_work())
             try:
                 await self._apply_detours(is_provisional)
+                await self._count_redirected()
                 await self._close_redirects()
                 await self._find_finished()
             except OSError as problem:
@@ -123,18 +135,32 @@ class Kernel:
         """Make a round through conntrack, if one is due."""
         if trio.current_time() < self._rounds.due_at:
             return
-        plan = self._plan
+        plan, is_first = self._plan, self._rounds.is_first
         apply = partial(flows.apply_detours, plan.detours, is_last=self._rounds.begin())
         try:
             remainder = await trio.to_thread.run_sync(apply)
             self._orphans.add(remainder.orphans, plan.watched)
             if provisional := [each for each in remainder.unreplied if is_provisional(each.original)]:
                 await trio.to_thread.run_sync(conntrack.delete_entries, provisional)
+                remainder.moved.update(each.reply.source for each in provisional)
         except OSError:
             self._rounds.handle_failure(trio.current_time())
             raise
         self._rounds.handle_success(trio.current_time(), has_prompted=remainder.has_prompted)
         self._problem = ""
+        for node, count in _sum_by_node(remainder.moved, plan.watched).items():
+            self._report(node, Connections(moved=count))
+        for node, count in _sum_by_node(remainder.reset if is_first else {}, plan.watched).items():
+            self._report(node, Connections(reset=count))
+
+    async def _count_redirected(self) -> None:
+        """Count when a redirect ends.  Conntrack keeps a closed connection for two minutes."""
+        ended, self._uncounted = self._uncounted, {}
+        if ended:
+            by_pod = await trio.to_thread.run_sync(flows.count_redirected, ended.keys())
+            nodes = {frontend.address: node for frontend, node in ended.items()}
+            for node, count in _sum_by_node(by_pod, nodes).items():
+                self._report(node, Connections(redirected=count))
 
     async def _find_finished(self) -> None:
         if (started_at := trio.current_time()) < self._census_at:
@@ -175,3 +201,10 @@ class Kernel:
             for name in rules.HEARD_SETS:
                 self._kernel.refill(name, ())
         return heard
+
+
+def _sum_by_node(by_pod: Mapping[bytes, int], nodes: Mapping[bytes, str]) -> Counter[str]:
+    sums = Counter[str]()
+    for pod, count in by_pod.items():
+        sums[nodes.get(pod, "")] += count
+    return +sums

@@ -38,6 +38,11 @@ class Rounds:
         ):
             self.due_at, self._prompts = now, 0
 
+    @property
+    def is_first(self) -> bool:
+        """True until a round has prompted a client.  Later ones find the same connections again."""
+        return self._prompts == 0
+
     def begin(self) -> bool:
         """Note that a round begins.  Return whether it is the last one."""
         self.due_at = inf

@@ -48,6 +48,7 @@ class _Job:
     """The times of the remaining prompts.  A port is missing while its Service has no pod elsewhere."""
     returned_at: float = inf
     has_rebooted: bool = False
+    counted: set[VipPort] = field(default_factory=set)
 
     @property
     def is_suspended(self) -> bool:
@@ -125,6 +126,16 @@ class Backups:
                     del job.clients[port]
                 elif pod_nodes[port] - silent and not job.is_suspended:
                     job.prompts_at[port] = [now + delay for delay in PROMPT_DELAYS]
+
+    def take_first_prompts(self, now: float) -> dict[str, int]:
+        """Return for each node how many of its clients `take_due` will now prompt for the first time."""
+        counts = {}
+        for name, job in self._jobs.items():
+            due = {port for port, times in job.prompts_at.items() if times and now >= times[0]} - job.counted
+            if due and not job.is_suspended:
+                job.counted |= due
+                counts[name] = lists.count((port, job.clients[port]) for port in due)
+        return counts
 
     def take_due(self, now: float) -> list[Clients]:
         """Return the clients to prompt now."""

@@ -11,6 +11,7 @@ import trio
 
 from crier.election.cluster_state import ClusterView
 from crier.election.moves import find_ready_nodes
+from crier.kube.model.incidents import Connections
 from crier.net import prompts
 from crier.net.packets import ip_to_bytes
 from crier.ops import logs
@@ -146,6 +147,8 @@ class WaitingClients(Feature):
             self._backups.review(now)
             if waiting := self._backups.list_waiting_ports():
                 self._backups.handle_pods(dict(_find_pod_nodes(self._plan, waiting)), now)
+            for node, count in self._backups.take_first_prompts(now).items():
+                self._context.report_connections(node, Connections(prompted=count))
             if due := self._backups.take_due(now):
                 log.info("prompting_clients", connections=sum(lists.count(each.items()) for each in due))
                 replies = chain.from_iterable(map(lists.list_replies, due))

@@ -79,7 +79,7 @@ def test_a_reply_of_a_speaker_without_records_is_no_address_conflict():
 
 @pytest.mark.parametrize("policy", ConflictPolicy)
 def test_the_reason_tells_a_new_address_from_one_that_all_speakers_had_left(policy):
-    """The history recognizes a total outage by `NO_OTHER_OWNER`.  With `yield`, both starts have probes."""
+    """With `yield`, both starts have probes."""
     node = Node("a", probe_time=PROBE_TIME, policy=policy)
     assert event_reasons(node.set_candidates("abcd") + node.wait(60)) == "new address"
 

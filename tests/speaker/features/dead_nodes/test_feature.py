@@ -223,7 +223,9 @@ async def test_clients_are_prompted_twice_and_then_their_entries_go(cluster, ker
 
 
 async def test_a_udp_flow_that_has_come_with_its_vip_moves_at_once(cluster, kernel, monkeypatch):
-    old, young = (SimpleNamespace(original=name) for name in ("old", "young"))
+    old, young = (
+        SimpleNamespace(original=name, reply=SimpleNamespace(source=b"")) for name in ("old", "young")
+    )
     kernel.apply.return_value = flows.Remainder(unreplied=[old, young])
     monkeypatch.setattr(ConnectionPersistence, "is_provisional", lambda _, flow: flow == "young")
     monkeypatch.setattr(conntrack, "delete_entries", delete := MagicMock())

@@ -84,7 +84,7 @@ class Network:
             self.node, "link set lo up", *(f"route add {each} dev lan1" for each in (vip, self.cluster_ip))
         )
         netns.nft(self.node, PROXY)
-        self.kernel = kernel.Kernel("crier-test", lambda: None)
+        self.kernel = kernel.Kernel("crier-test", lambda: None, lambda *_: None)
         self._servers = stack.enter_context(selectors.DefaultSelector())
         for number in (3, 4, 5):
             for kind in (TCP, UDP):
@@ -388,7 +388,7 @@ def test_a_redirected_connection_ends_with_its_redirect(network, end):
             netns.nft(network.node, f"flush set inet crier-test {lease.NAME}")
             connection.send(b"?")
         case "next speaker":
-            successor = kernel.Kernel("crier-test", lambda: None)
+            successor = kernel.Kernel("crier-test", lambda: None, lambda *_: None)
             network.on_node(successor.remove_leftovers)
             assert "crier-test" not in network.list_rules()
             network.on_node(successor.close)

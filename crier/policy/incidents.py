@@ -1,0 +1,152 @@
+"""Merges the witnesses' reports of incidents, and keeps the result within its limits.  Does no I/O.
+
+Merging the same report again changes nothing.  So no report needs an acknowledgement, and a new controller or
+the command `crier` can merge all reports without knowing which ones the record already has.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from crier.kube.model.incidents import (
+    MAX_LISTED,
+    MAX_RECORDED,
+    MAX_WITNESSES,
+    Connections,
+    Incident,
+    Kind,
+    encode,
+)
+
+TOLERANCE: Final = 2.0
+"""Seconds by which two witnesses may disagree about a time."""
+START_TOLERANCE: Final = 10.0
+"""The same for the end of an outage of the cluster, which each of the first speakers sees at its start."""
+MAX_RECORD_SIZE: Final = 240_000
+"""Bytes of the record.  The annotations of an object may have 256 KiB."""
+
+
+def merge_reports(record: Iterable[Incident], reported: Iterable[Incident]) -> list[Incident]:
+    """Return the record with the reported incidents, the oldest first."""
+    merged = list(record)
+    for incident in sorted(reported, key=lambda each: each.begin):
+        index = next((at for at, known in enumerate(merged) if _is_same(known, incident)), None)
+        if index is None:
+            merged.append(incident)
+        else:
+            merged[index] = _merge(merged[index], incident)
+        if len(merged) > 2 * MAX_RECORDED:
+            merged = trim(merged, MAX_RECORDED, MAX_RECORD_SIZE)
+    return trim(merged, MAX_RECORDED, MAX_RECORD_SIZE)
+
+
+def trim(incidents: Iterable[Incident], count: int, size: int) -> list[Incident]:
+    """Return at most `count` incidents in at most `size` bytes, the oldest first.
+
+    The newer half always stays.  Of the others, the most frequent subject loses its oldest incident, so a
+    node or a pod that keeps failing pushes out only its own past.  For the size, lists get shorter first.
+    """
+    kept = sorted(incidents, key=find_sort_time)
+    while len(kept) > count:
+        frequency = Counter((each.kind, each.subject) for each in kept)
+        kept.remove(max(kept[: -(count // 2)], key=lambda each: frequency[each.kind, each.subject]))
+    listed = MAX_LISTED
+    while len(encode(kept).encode()) > size:
+        if listed > 1:
+            listed //= 2
+            kept = [shorten(each, listed) for each in kept]
+        else:
+            del kept[0]
+    return kept
+
+
+def find_sort_time(incident: Incident) -> float:
+    """Return the time by which incidents are ordered.  Only the end of a cluster's outage is known."""
+    return incident.end if incident.kind == Kind.CLUSTER else incident.begin
+
+
+def shorten(incident: Incident, listed: int = MAX_LISTED) -> Incident:
+    """Return the incident with at most `listed` entries in each list, and with their totals."""
+    return replace(
+        incident,
+        nodes=_take_first(incident.nodes, listed),
+        node_total=max(incident.node_total, len(incident.nodes)),
+        services=_take_first(incident.services, listed),
+        service_total=max(incident.service_total, len(incident.services)),
+        takeovers=_take_first(incident.takeovers, listed),
+        takeover_total=max(incident.takeover_total, len(incident.takeovers)),
+        connections=_take_first(incident.connections, 2 * MAX_WITNESSES),
+    )
+
+
+def narrow_cluster_outages(record: Sequence[Incident], last_renewal: float) -> list[Incident]:
+    """Let an outage of the cluster begin no earlier than the last sign of life before its end.
+
+    `last_renewal`: when a controller last renewed its Lease before a time without any controller; or 0.
+    """
+    signs = [last_renewal]
+    signs += (at for each in record if each.kind != Kind.CLUSTER for at in (each.begin, each.end))
+    signs += (each.end for each in record if each.kind == Kind.CLUSTER)
+    return [
+        replace(each, begin=max([each.begin, *(at for at in signs if at < each.end - START_TOLERANCE)]))
+        if each.kind == Kind.CLUSTER
+        else each
+        for each in record
+    ]
+
+
+def _take_first[T](entries: Mapping[str, T], count: int) -> dict[str, T]:
+    return {name: entries[name] for name in sorted(entries)[:count]}
+
+
+def _is_same(one: Incident, other: Incident) -> bool:
+    if (one.kind, one.subject) != (other.kind, other.subject):
+        return False
+    if one.kind == Kind.CLUSTER:
+        return abs(one.end - other.end) <= START_TOLERANCE
+    if one.kind == Kind.SERVICE:
+        return one.cause == other.cause and abs(one.begin - other.begin) <= TOLERANCE
+    return max(one.begin, other.begin) <= min(_find_last_sight(one), _find_last_sight(other)) + TOLERANCE
+
+
+def _find_last_sight(incident: Incident) -> float:
+    """Return the last time at which the incident surely lasted.  Its witness may have died since."""
+    return max(incident.begin, incident.last_begin, 0.0 if incident.is_end_unknown else incident.end)
+
+
+def _merge(known: Incident, new: Incident) -> Incident:
+    # The version that knows most about the end also says how the incident has ended.
+    best = max(known, new, key=_rank_end)
+    merged = replace(
+        best,
+        begin=(max if best.kind == Kind.CLUSTER else min)(known.begin, new.begin),
+        count=max(known.count, new.count),
+        longest=max(known.longest, new.longest),
+        nodes=_unite(known.nodes, new.nodes, max),
+        node_total=max(known.node_total, new.node_total),
+        services=_unite(known.services, new.services, max),
+        service_total=max(known.service_total, new.service_total),
+        takeovers=new.takeovers | known.takeovers,
+        takeover_total=max(known.takeover_total, new.takeover_total),
+        connections=_unite(known.connections, new.connections, _take_larger_counts),
+    )
+    # These incidents last until each of their nodes or Services has recovered.
+    if ends := (merged.services if merged.kind == Kind.SERVICE else merged.nodes).values():
+        merged = replace(merged, end=max(merged.end, *ends) if all(ends) else 0.0)
+    return shorten(merged)
+
+
+def _rank_end(incident: Incident) -> tuple[float, bool]:
+    return _find_last_sight(incident), incident.end > 0
+
+
+def _unite[T](one: Mapping[str, T], other: Mapping[str, T], choose: Callable[[T, T], T]) -> dict[str, T]:
+    return {**one, **{name: choose(one.get(name, value), value) for name, value in other.items()}}
+
+
+def _take_larger_counts(one: Connections, other: Connections) -> Connections:
+    return Connections(*map(max, one.numbers, other.numbers, strict=True))
