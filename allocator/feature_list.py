@@ -60,6 +60,12 @@ FEATURES: Final = (
         paths=("/", "/page.json"),
     ),
     InReplica(
+        "the record of incidents",
+        "incidents:IncidentRecorder",
+        safe_state="only the speakers keep their newest incidents",
+        is_configured=lambda settings: settings.webhook_mode != "onlywebhook",
+    ),
+    InReplica(
         "the webhooks",
         "webhook.feature:Webhooks",
         safe_state="their failurePolicy decides about changes of the configuration",

@@ -33,8 +33,11 @@ ENVIRON = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
 @pytest.mark.parametrize(
     ("flags", "loaded"),
     [
-        (["--webhook-mode=disabled", "--status-page=false", "--pod-failover=false"], []),
-        (["--webhook-mode=disabled", "--pod-failover"], ["StatusPageRoutes", "PodFailoverFeature"]),
+        (["--webhook-mode=disabled", "--status-page=false", "--pod-failover=false"], ["IncidentRecorder"]),
+        (
+            ["--webhook-mode=disabled", "--pod-failover"],
+            ["StatusPageRoutes", "IncidentRecorder", "PodFailoverFeature"],
+        ),
         # Such a replica does not allocate, and has no pod failover.
         (["--webhook-mode=onlywebhook", "--pod-failover"], ["StatusPageRoutes", "Webhooks"]),
     ],

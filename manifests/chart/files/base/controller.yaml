@@ -94,13 +94,13 @@ rules:
     resourceNames: [crier-viewer]
     verbs: [create]
   # If there are several controllers, only the holder of the Lease crier-controller is active.  The others contain the
-  # addresses of deleted Services, which get them again, and the addresses that pools have from the LAN.
+  # addresses of deleted Services, which get them again, the addresses that pools have from the LAN, and the incidents.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    resourceNames: [crier-controller, crier-former-addresses, crier-dynamic-pools]
+    resourceNames: [crier-controller, crier-former-addresses, crier-dynamic-pools, crier-incidents]
     verbs: [get, update]
   # The speakers' Leases contain the addresses that their nodes have.
   - apiGroups: [coordination.k8s.io]
