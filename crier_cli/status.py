@@ -55,6 +55,8 @@ def render(command: Command, summary: Overview, *, everything: bool = False) -> 
     hidden += _render_nodes(command, summary, everything=everything)
     _render_programs(command, summary, everything=everything)
     hidden += _render_addresses(command, summary, everything=everything)
+    if summary.incidents:
+        command.say(f"Last incident: {summary.incidents[0]}. `crier history` has more.")
     if hidden:
         command.say(f"`crier status --all` lists {', '.join(hidden)}.")
 

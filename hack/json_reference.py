@@ -25,6 +25,7 @@ from crier_cli.check.preview import Preview
 from crier_cli.drain import node_drain
 from crier_cli.drill.verdict import Drilled
 from crier_cli.events import Events
+from crier_cli.history import History
 from crier_cli.pools import Pools
 from crier_cli.support_bundle import SupportBundle
 from crier_cli.verify import command as verify
@@ -39,6 +40,7 @@ DOCUMENTS: Final[Mapping[str, tuple[str, type]]] = {
     "Verification": ("verify", verify.Verification),
     "Drill": ("drill", Drilled),
     "Pools": ("pools", Pools),
+    "History": ("history", History),
     "Events": ("events", Events),
     "Simulation": ("simulate", simulate.Simulation),
     "Drain": ("drain", node_drain.Drained),

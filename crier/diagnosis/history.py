@@ -1,6 +1,6 @@
-"""Reconstructs from Kubernetes Events when a Service moved to another node, and when no node served it.
+"""Reconstructs from Kubernetes Events when a Service moved to another node.
 
-A speaker writes an Event when it starts (`BEGAN`) or stops (`ENDED`) announcing a Service.  In layer 2, only
+A speaker writes an Event when it starts (`BEGAN`) to announce a Service.  In layer 2, only
 one node does that, the Service's *owner*.  So a start on node-1 at 10:00 and one on node-2 at 10:05 are a
 move from node-1 to node-2.  But if node-1 is still the owner now, node-2 was only cut off for a while, and
 has announced the Service as a *second owner*.
@@ -11,19 +11,18 @@ Events expire after an hour, so `list_moves` adds the last moves that each Servi
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import astuple, dataclass, replace
 from functools import partial
 from itertools import chain
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final
 
 from crier.diagnosis.metallb_messages import read_announcement
-from crier.election.move_causes import NO_OTHER_OWNER, MoveCause
+from crier.election.move_causes import MoveCause
 from crier.inspect.objects import Event
-from crier.kube.model.announcement import BEGAN, CAUSE, ENDED, WHY
+from crier.kube.model.announcement import BEGAN
 from crier.kube.model.service import Service
 from crier.kube.model.timestamps import format_time, parse_time
 
@@ -31,12 +30,6 @@ SAME_MOVE_TIME: Final = 60.0
 """Seconds by which the times of one move may differ in an Event and in the Service's history."""
 MAX_CLOCK_SKEW: Final = 86_400.0
 """Seconds by which a remembered move may lie in the future.  A later one would hide the real moves."""
-OUTAGE_START_REASONS: Final = frozenset({ENDED, "addressUnanswered"})
-"""Reasons of Events after which no node serves a Service: it is not announced, or gets no ARP reply."""
-OUTAGE_END_REASONS: Final = frozenset({BEGAN, "addressAnsweredWell"})
-"""Reasons of Events after which a node serves the Service again."""
-START_TIME: Final = 10.0
-"""Seconds in which starting speakers announce all VIPs.  What was seen in that time belongs to the start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,22 +52,6 @@ class Move:
     """A second owner (split brain): a node that announced the Service, too, while `node` kept it."""
     cause: str = ""
     """The reason as a code, such as `owner_failed`; "" if it is not known."""
-
-
-@dataclass(frozen=True, slots=True)
-class Outage:
-    """A period in which no node served a Service.  The times are text (RFC 3339)."""
-
-    service: str
-    """The Service, as `namespace/name`."""
-    begin: str
-    """Time at which the outage began (RFC 3339)."""
-    end: str
-    """Time at which it ended; "" while it lasts."""
-    why: str
-    """The reason that the speaker gives; "" if it gives none."""
-    is_certain: bool = True
-    """False if no speaker ran or answered.  Then `begin` is the last time at which the Service was served."""
 
 
 def list_moves(
@@ -195,57 +172,3 @@ def _count_second_owners(nodes: Sequence[str], owner: str) -> int:
         return nodes.index(owner)
     # The owner has no Event.  After several moves, its Event is probably only late, and the moves are real.
     return 1 if len(nodes) == 1 else 0
-
-
-class _Occurrence(NamedTuple):
-    """The first or last time of an Event.  These sort by time, and within a second by resource version."""
-
-    at: str
-    revision: int
-    service: str
-    ends_outage: bool
-    why: str
-    cause: str
-
-
-def reconstruct_outages(
-    events: Iterable[Event], seen_at: Sequence[str] = (), unreported: Iterable[str] = ()
-) -> tuple[Outage, ...]:
-    """Return the periods in which no node served a Service, or none is known to have, sorted by their start.
-
-    If all speakers die, none writes an Event.  Only their next start shows that, and not when it happened.
-    `seen_at`: sorted times at which speakers ran.  `unreported`: the Services for which none answers now.
-    """
-    occurrences = sorted(
-        _Occurrence(
-            at,
-            event.revision,
-            event.about,
-            event.reason in OUTAGE_END_REASONS,
-            event.facts.get(WHY, ""),
-            event.facts.get(CAUSE, ""),
-        )
-        for event in events
-        if event.reason in OUTAGE_START_REASONS | OUTAGE_END_REASONS
-        for at in {event.first, event.last} - {""}
-    )
-    ongoing: dict[str, Outage] = {}
-    ended, served_at = [], dict[str, str]()
-
-    def make_gap(service: str, end: str, earlier: Sequence[str]) -> Outage:
-        begin = max([served_at.get(service, ""), *earlier[-1:]])
-        return Outage(service, begin, end, "no speaker reported on it", is_certain=False)
-
-    for each in occurrences:
-        if not each.ends_outage:
-            ongoing.setdefault(each.service, Outage(each.service, begin=each.at, end="", why=each.why))
-        elif each.service in ongoing:
-            ended.append(replace(ongoing.pop(each.service), end=each.at))
-        elif each.service in served_at and (each.cause or each.why) in (MoveCause.NO_SPEAKER, NO_OTHER_OWNER):
-            with suppress(ValueError):
-                count = bisect_left(seen_at, format_time(parse_time(each.at) - START_TIME))
-                ended.append(make_gap(each.service, each.at, seen_at[:count]))
-        served_at[each.service] = each.at
-    gaps = (make_gap(service, "", seen_at) for service in unreported if service not in ongoing)
-    ended += (gap for gap in gaps if gap.begin)
-    return tuple(sorted([*ended, *ongoing.values()], key=lambda outage: (outage.begin, outage.service)))

@@ -9,7 +9,7 @@ fields may be added, but no field may be removed or get another meaning.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -17,7 +17,8 @@ from crier.diagnosis.checks.programs import explain_total_silence
 from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.history import Move, Outage, list_moves, reconstruct_outages
+from crier.diagnosis.history import Move, list_moves
+from crier.diagnosis.incidents import IncidentLine, Outage, describe_incidents, list_outages
 from crier.diagnosis.lines import (
     ControllerLine,
     NodeLine,
@@ -118,6 +119,8 @@ class Overview:
     """The last changes of the nodes that announce Services, the newest first."""
     outages: tuple[Outage, ...] = field(default=(), kw_only=True)
     """The times in which no node served a Service, or none is known to have, the newest last."""
+    incidents: tuple[IncidentLine, ...] = field(default=(), kw_only=True)
+    """The record of incidents, the newest first."""
     problems: tuple[Problem, ...]
     """One entry for each cause, the most important first."""
     versions: tuple[VersionLine, ...] = ()
@@ -138,13 +141,14 @@ class Overview:
         return "Not tested: whether the routers accept the routes." if is_routed else ""
 
 
-def overview(cluster: ClusterState, seen_at: Sequence[str] = ()) -> Overview:
-    """Run all checks, and return the summary.  `seen_at`: earlier times at which speakers announced VIPs."""
+def overview(cluster: ClusterState) -> Overview:
+    """Run all checks, and return the summary."""
     # A `Survey` computes the table rows of nodes, pools and VIPs, which the checks use, too.
     survey = Survey(cluster, list_changing_services(cluster.read_part))
     silence = list(explain_total_silence(survey))
     findings = silence + [each for each in diagnose(survey) if each.severity != "ok" and not each.is_effect]
     owners = {service: vip.owner for vip in survey.vips for service in vip.services}
+    served = {key: each for key, each in cluster.read_part.services.items() if cluster.serves(each)}
     controllers = tuple(map(controller_line, cluster.controllers))
     return Overview(
         at=format_time(cluster.read_at),
@@ -156,7 +160,8 @@ def overview(cluster: ClusterState, seen_at: Sequence[str] = ()) -> Overview:
         moves=list_moves(cluster.read_part.services.values(), cluster.events, owners, cluster.read_at)[
             :MAX_MOVES
         ],
-        outages=reconstruct_outages(cluster.events, seen_at, owners if silence else ())[-MAX_MOVES:],
+        outages=list_outages(cluster.incidents, served)[-MAX_MOVES:],
+        incidents=describe_incidents(cluster.incidents),
         problems=tuple(
             Problem.from_finding(each.for_all_subjects()) for each in findings if each.severity != "skipped"
         ),

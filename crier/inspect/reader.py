@@ -23,6 +23,7 @@ import msgspec
 import trio
 
 from crier.inspect.cluster import ClusterState, Controller, Speaker
+from crier.inspect.incidents import read_record
 from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable, Via, add_query
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS, MAX_LISTED, DocumentCompleter
@@ -42,6 +43,7 @@ from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.dynamic_pools import STATE_LEASE, DynamicState, StateLease
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.errors import DecodeError
+from crier.kube.model.incidents import Incident
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NodeFacts
 from crier.kube.model.pool import PoolObject
@@ -130,6 +132,7 @@ class ClusterReader:
         self._speakers: dict[str, Speaker] = {}
         self._completer = DocumentCompleter()
         self._controllers: list[Controller] = []
+        self._incidents: list[Incident] = []
 
     @cached_property
     def _batch(self) -> Api:
@@ -150,11 +153,17 @@ class ClusterReader:
                     nursery.start_soon(self._list, replace(source, decode=_decode_service_summary))
                 else:
                     nursery.start_soon(self._list, source)
+            if not options.kinds or "leases" in options.kinds:
+                nursery.start_soon(self._read_incidents)
             if options.speakers:
                 nursery.start_soon(self._read_pods, options)
             surroundings = await read_surroundings(self._batch, self._namespace) if options.host else NOT_READ
         dynamic_pools = await self._read_dynamic_pools()
         return replace(self._make_state(options, surroundings), dynamic_pools=dynamic_pools).mark_unread()
+
+    async def _read_incidents(self) -> None:
+        with suppress(ApiError):  # the list of the speakers' Leases reports that
+            self._incidents = await read_record(self._batch, self._namespace)
 
     async def _read_dynamic_pools(self) -> DynamicState:
         """Read the addresses that pools have got by DHCP or from the LAN's IPv6 prefix.  The controller
@@ -201,6 +210,7 @@ class ClusterReader:
             bgp_statuses=objects.get("servicebgpstatuses", ()),
             states=objects.get("configurationstates", ()),
             leases=objects.get("leases", ()),
+            incidents=tuple(self._incidents),
             events=tuple(
                 event
                 for event in sorted(objects.get("events", ()), key=lambda event: event.last)

@@ -147,6 +147,15 @@ def _doctor() -> Parser:
     return subcommand_parser("doctor", epilog=_DOCTOR_EPILOG)
 
 
+def _history() -> Parser:
+    flags = subcommand_parser("history")
+    flags.add_argument(
+        "service", nargs="?", metavar="[NAMESPACE/]SERVICE|NODE", help="only the incidents that have hit it"
+    )
+    flags.add_argument("--since", metavar="TIME", help="such as 12h, 3d or '2027-01-15 08:00' (local time)")
+    return flags
+
+
 def _events() -> Parser:
     flags = subcommand_parser("events")
     flags.add_argument(
@@ -306,6 +315,7 @@ BUILDERS: Final[Mapping[str, Callable[[], Parser]]] = {
     "verify": _verify,
     "drill": _drill,
     "doctor": _doctor,
+    "history": _history,
     "events": _events,
     "pools": _pools,
     "support-bundle": _support_bundle,

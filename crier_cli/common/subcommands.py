@@ -17,6 +17,7 @@ GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "When something is wrong": {
         "doctor": "check for common mistakes, and say how to correct them",
+        "history": "tell what has happened: silent nodes, outages and lost BGP sessions",
         "events": "show the Events of controller and speakers, the newest last",
         "pools": "show how full the address pools are",
         "support-bundle": "write one file for a support request, without secrets",

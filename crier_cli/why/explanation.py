@@ -12,6 +12,7 @@ from typing import Final, Literal
 
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.history import Move
+from crier.diagnosis.incidents import IncidentLine
 from crier.diagnosis.message import Message
 from crier.diagnosis.scales import Grade, State, Verdict
 from crier.diagnosis.step_names import StepName
@@ -119,6 +120,8 @@ class Explanation:
     """The speakers and resources that could not be read.  Without a fault, they make the exit status 6."""
     moves: tuple[Move, ...] = ()
     """The last five moves of its addresses in layer 2, the newest first."""
+    incidents: tuple[IncidentLine, ...] = ()
+    """The last five incidents that have hit it, the newest first."""
 
     @property
     def fix(self) -> Remedy:
@@ -168,6 +171,7 @@ def render(command: Command, explanation: Explanation) -> None:
     for move in explanation.moves[:1]:
         why = move.why or "no reason is known"
         command.out.say(f"Last move: {move.at}, {move.before} -> {move.node}: {why}", wrap=True)
+    _render_last_incident(command, explanation)
     # `-o wide`, which all subcommands have, sets the same option as --all.
     wide = format_command("crier", "why", explanation.service, "-o", "wide")
     command.say(Styled(f"All steps, the nodes, and what was not tested: {wide}", "dim"))
@@ -224,8 +228,14 @@ def render_all(command: Command, explanation: Explanation) -> None:
             command.out.print_finding(tables.colour_state(step.state), step.text, step.fix)
     if explanation.moves:
         command.print_table(tables.moves_table(explanation.moves))
+    _render_last_incident(command, explanation)
     for event in explanation.events:
         command.say(event)
+
+
+def _render_last_incident(command: Command, explanation: Explanation) -> None:
+    for incident in explanation.incidents[:1]:
+        command.out.say(f"Last incident: {incident}", wrap=True)
 
 
 def _render_verdict(command: Command, explanation: Explanation) -> None:

@@ -19,6 +19,7 @@ CRIER = Path(sys.executable).parent / "crier"
 CLUSTER_SUBCOMMANDS = (
     "status",
     "pools",
+    "history",
     "events",
     "why",
     "simulate",

@@ -22,6 +22,7 @@ from typing import Final
 from allocator.features.page import timeline
 from allocator.features.page.elements import Row, collapsible, coloured_node, section, state_badge, table
 from crier.diagnosis.history import Move
+from crier.diagnosis.incidents import IncidentLine, format_for_people
 from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, format_large_count
 from crier.diagnosis.overview import Overview, Problem
 from crier.diagnosis.scales import HEALTH_IN_WORDS
@@ -107,6 +108,7 @@ def _count(number: int, noun: str) -> str:
 def _sections_below_vips(
     overview: Overview, colours: Mapping[str, int], connections: Mapping[str, int]
 ) -> Iterable[str]:
+    yield section("Incidents", "the newest first; crier history prints them", _incidents(overview.incidents))
     period = "Services that got a node or had an outage in the last hour; older moves can be missing"
     yield section("Who served", period, timeline.draw(overview, colours))
     if overview.moves:
@@ -143,7 +145,8 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
     entries = []
     for index, problem in enumerate(problems[:MAX_PROBLEMS]):
         text = problem.text
-        parts = [f"<p><strong>{escape_html(problem.about)}</strong> {escape_html(text.summary)}</p>"]
+        heading = "" if problem.about == problem.check else problem.about  # a check's name is internal
+        parts = [f"<p><strong>{escape_html(heading)}</strong> {escape_html(text.summary)}</p>"]
         lines = *text.details, *(f"possible cause: {cause}" for cause in text.causes)
         parts += (f"<p>{escape_html(line)}</p>" for line in lines)
         words, command = problem.fix.words, problem.fix.command
@@ -221,7 +224,7 @@ def _reason(vip: VipLine, arrival: Move | None) -> str:
     text = describe_owner(vip.reason, vip.reason_until)
     if vip.reason in ("", Reason.PLACED, Reason.STAYS):
         text = f"moved here: {arrival.why}" if arrival and arrival.before and arrival.why else ""
-    return f' <small class="parts">{escape_html(text)}</small>' if text else ""
+    return f' <small class="parts reason">{escape_html(text)}</small>' if text else ""
 
 
 def _shares(vip: VipLine) -> str:
@@ -302,6 +305,24 @@ def _controllers(controllers: Iterable[ControllerLine]) -> str:
     return table("Controllers", ("Pod", "Node", "Role", "Note"), rows, "No controller's pod is known.")
 
 
+def _incidents(incidents: Sequence[IncidentLine]) -> str:
+    entries = []
+    for incident in incidents:
+        when = format_for_people(incident.shown_at)
+        lines = "".join(f"<p><small>{escape_html(line)}</small></p>" for line in incident.details)
+        advice = f'<p class="remedy">{escape_html(incident.advice)}</p>' if incident.advice else ""
+        names = escape_html(" ".join((*incident.nodes, *incident.services)))  # for the search
+        text = f"<p>{escape_html(incident.summary)}</p>{lines}{advice}<span hidden>{names}</span>"
+        entries.append(f"<li><code>{when}</code><div>{text}</div></li>")
+    if not entries:
+        return '<p class="none">No incident is on record.</p>'
+    newest, older = (
+        f'<ul class="incidents">{"".join(part)}</ul>'
+        for part in (entries[:_OPEN_ENTRIES], entries[_OPEN_ENTRIES:])
+    )
+    return newest + (collapsible("incidents", "Older incidents", older) if entries[_OPEN_ENTRIES:] else "")
+
+
 def _moves(overview: Overview, colours: Mapping[str, int]) -> str:
     rows = [
         (
@@ -314,14 +335,14 @@ def _moves(overview: Overview, colours: Mapping[str, int]) -> str:
         for move in overview.moves
     ]
     heads = ("When (UTC)", "Service", "From", "To", "Why")
-    newest = table("Moves, the newest first", heads, rows[:_OPEN_MOVES], "", "moves")
-    if len(rows) <= _OPEN_MOVES:
+    newest = table("Moves, the newest first", heads, rows[:_OPEN_ENTRIES], "", "moves")
+    if len(rows) <= _OPEN_ENTRIES:
         return newest
-    older = table("Older moves", heads, rows[_OPEN_MOVES:], "", "moves")
+    older = table("Older moves", heads, rows[_OPEN_ENTRIES:], "", "moves")
     return newest + collapsible("moves", "Older moves", older)
 
 
-_OPEN_MOVES: Final = 5
+_OPEN_ENTRIES: Final = 5
 _LEADER: Final = '<span class="tag good">leader</span>'
 _FRAME: Final = """<!doctype html>
 <html lang="en">
@@ -339,6 +360,7 @@ _FRAME: Final = """<!doctype html>
 <p id="find"><input id="filter" type="search" aria-label="Filter the page" \
 placeholder="Find an address, Service, node or pool" autocomplete="off" spellcheck="false"></p>
 <p id="no-match" class="none" role="status" hidden>No VIP on this page matches the search.</p>
+<p id="hidden-problems" class="none" role="status" hidden>The search hides some problems.</p>
 <div id="problems">{problems}</div>
 <div id="vips">{vips}</div>
 <div id="rest">{rest}</div>

@@ -4,20 +4,27 @@
 const PERIOD = 3000, PATIENCE = 6000, TIMEOUT = 30000;
 const PARTS = ["head", "notice", "problems", "vips", "rest"];
 const part = (id, page = document) => page.getElementById(id), filter = part("filter");
-const ROWS = ":is(.vips, .moves) tbody tr, :is(.problems, .timeline) > li";
+const ROWS = ":is(.vips, .moves) tbody tr, :is(.problems, .timeline, .incidents) > li";
 let timer, requests = 0;
+
+// The groups that only the search has opened, by id.
+const openedBySearch = new Set();
+
+// The reason why a VIP is on its node names other nodes, so it does not count.
+const readRow = (row) => row.textContent.replace(row.querySelector(".reason")?.textContent ?? "", "").toLowerCase();
 
 // Hides the rows that lack a word of the search field.
 function applyFilter(page) {
   const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
   const hasMatch = (element) => element.querySelector(`:is(${ROWS}):not([hidden])`) !== null;
-  for (const row of page.querySelectorAll(ROWS))
-    row.hidden = !words.every((word) => row.textContent.toLowerCase().includes(word));
-  for (const group of page.querySelectorAll("details:has(.vips, .moves, .timeline)")) {
+  for (const row of page.querySelectorAll(ROWS)) row.hidden = !words.every((word) => readRow(row).includes(word));
+  for (const group of page.querySelectorAll("details:has(.vips, .moves, .timeline, .incidents)")) {
     group.hidden = !hasMatch(group);
-    if (words.length) group.open = true;
+    if (words.length && !group.open) openedBySearch.add(group.id), (group.open = true);
+    if (!words.length && openedBySearch.delete(group.id)) group.open = false;
   }
   part("no-match").hidden = !words.length || hasMatch(part("vips", page));
+  part("hidden-problems").hidden = page.querySelector(".problems > li[hidden]") === null;
 }
 
 // Replaces only the nodes that differ, so that a selection or the focus survives wherever the text stays.

@@ -18,7 +18,6 @@ import msgspec
 import trio
 
 from allocator.features.page import html
-from allocator.features.page.timeline import HOUR
 from crier.diagnosis.message import to_json_type
 from crier.diagnosis.overview import Overview, overview
 from crier.inspect.cluster import ClusterState, Speaker
@@ -69,8 +68,6 @@ class StatusPage:
     ) -> None:
         """`services` returns the leader's Services.  A standby has none, and reads them from the API."""
         self._services, self._started_at = services, started_at
-        self._seen_at: list[str] = []
-        """The last times at which the page has seen a speaker announce a VIP."""
         self._api = api
         self._namespace = namespace
         self._version = version
@@ -141,10 +138,8 @@ class StatusPage:
                 cpu_time = time.process_time()
                 cluster = await self._read_cluster()
                 await self._count_connections(cluster)
-                self._overview = await _in_thread(partial(overview, cluster, self._seen_at))
+                self._overview = await _in_thread(partial(overview, cluster))
                 self._responses = {}
-                if any(vip.answering for vip in self._overview.vips):
-                    self._seen_at = [*self._seen_at[-round(HOUR / MAX_AGE) :], self._overview.at]
                 nodes = self._overview.nodes
                 self._dead_nodes = {each.name for each in nodes if each.asked and not each.reachable_for}
                 pause = (time.process_time() - cpu_time) / MAX_CPU_SHARE

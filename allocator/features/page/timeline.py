@@ -1,7 +1,7 @@
 """Draws the status page's timeline: which node announced each Service in the last hour.
 
 Each Service gets a row of bars, one for each node that announced it, and a gap for each outage and each
-time without knowledge.  The `Overview` has these from the speakers' Events, and from the Services' histories.
+time without knowledge.  The gaps come from the record of incidents, and the nodes from the Services' moves.
 """
 
 from __future__ import annotations
@@ -18,16 +18,21 @@ from crier.ops.text import escape_html
 HOUR: Final = 3600.0
 MIN_SPAN: Final = 60.0
 """Shortest time in seconds that the drawing shows."""
+MARGIN: Final = 1.1
+"""The drawing begins a little before the first change."""
 MAX_OPEN: Final = 20
 """Number of Services whose rows are not folded."""
-MAX_LABELS: Final = 4
+MAX_LEGEND: Final = 24
+MAX_LABELS: Final = 6
 STEPS: Final = (10, 30, 60, 120, 300, 600, 900, 1200)
 """The possible intervals between two marks on the time axis, in seconds."""
 NO_NODE: Final = ""
 """The node's name in an outage, when no node has announced the Service."""
 UNKNOWN: Final = "?"
 """The node's name while nothing shows whether a node has announced the Service."""
-_GAPS: Final = {NO_NODE: ("no node", "nobody"), UNKNOWN: ("unknown", "gap")}
+SOME_NODE: Final = "*"
+"""The node's name for a Service without a known owner, such as one that several nodes announce by BGP."""
+_GAPS: Final = {NO_NODE: ("not served", "nobody"), UNKNOWN: ("unknown", "gap")}
 """The label and the CSS class of each."""
 
 
@@ -48,7 +53,8 @@ def draw(overview: Overview, colours: Mapping[str, int]) -> str:
     found.sort(key=lambda each: (len(each[1]) == 1, -each[1][-1].begin))  # new Services come last
     if not found:
         return '<p class="none">There was no move and no outage.</p>'
-    span = min(HOUR, max(MIN_SPAN, now - min(row[0].begin for _, row in found)))
+    changes = (bar.begin for _, row in found for bar in row if bar.begin > now - HOUR)
+    span = min(HOUR, max(MIN_SPAN, MARGIN * (now - min(changes, default=0.0))))
 
     def place(at: float) -> float:  # in percent of the width
         return round(100 * max(0.0, 1 - (now - at) / span), 2)
@@ -57,7 +63,7 @@ def draw(overview: Overview, colours: Mapping[str, int]) -> str:
     axis = "".join(
         f'<text x="{place(at)}%" y="14">{_clock(at)[: 8 if step < 60 else 5]}</text>'
         for at in range(int(now - now % step), int(now - span), -step)
-        if 10 < place(at) < 90
+        if 6 < place(at) < 94
     )
     bars = ((escape_html(key), "".join(_bar(each, place, colours) for each in row)) for key, row in found)
     rows = [f"<li><span>{name}</span><svg>{svg}</svg></li>" for name, svg in bars]
@@ -66,26 +72,44 @@ def draw(overview: Overview, colours: Mapping[str, int]) -> str:
         return f'<ul class="timeline">{"".join(part)}</ul><svg class="axis" aria-hidden="true">{axis}</svg>'
 
     more = rows[MAX_OPEN:]
-    return show(rows[:MAX_OPEN]) + (collapsible("timeline", f"{len(more)} more", show(more)) if more else "")
+    folded = collapsible("timeline", f"{len(more)} more", show(more)) if more else ""
+    return show(rows[:MAX_OPEN]) + folded + _draw_legend((bar for _, row in found for bar in row), colours)
+
+
+def _draw_legend(bars: Iterable[Announcement], colours: Mapping[str, int]) -> str:
+    """Return the meaning of each colour, because a short bar has no room for its name."""
+    styles = sorted({_choose_style(each.node, colours) for each in bars})[:MAX_LEGEND]
+    entries = (
+        f'<span><svg class="{colour}" aria-hidden="true"><rect width="100%" height="100%" rx="2"/></svg>'
+        f"{escape_html(name)}</span>"
+        for name, colour in styles
+    )
+    return f'<p class="legend">{" ".join(entries)}</p>'
+
+
+def _choose_style(node: str, colours: Mapping[str, int]) -> tuple[str, str]:
+    """Return the label and the CSS class of a bar."""
+    if node == SOME_NODE:
+        return "served", "never"
+    return _GAPS.get(node) or (node, f"n{colours[node]}" if node in colours else "never")
 
 
 def _bar(announcement: Announcement, place: Callable[[float], float], colours: Mapping[str, int]) -> str:
     """Return an inner SVG, which cuts off a name that is longer than its bar."""
-    node, left = announcement.node, place(announcement.begin)
-    name, colour = _GAPS.get(node) or (node, f"n{colours[node]}" if node in colours else "never")
+    (name, colour), left = _choose_style(announcement.node, colours), place(announcement.begin)
     width = max(0.3, place(announcement.end) - left)
     title = f"{name} from {_clock(announcement.begin)} to {_clock(announcement.end)} UTC"
     return (
         f'<svg role="img" class="{colour}" x="{min(left, 99.7)}%" width="{width:.2f}%">'
         f'<title>{escape_html(title)}</title><rect width="100%" height="20" rx="4"/>'
-        f'<text x="7" y="14">{escape_html(name)}</text></svg>'
+        f'<text x="7" y="14">{escape_html(name) if width >= len(name) else ""}</text></svg>'
     )
 
 
 def find_announcements(overview: Overview, now: float) -> dict[str, list[Announcement]]:
-    """Return who served each layer 2 Service that moved, or that no node served, within the last hour.
+    """Return who served each Service that moved in layer 2, or that was not served, within the last hour.
 
-    Events have whole seconds.  So an announcement or an outage can begin and end at the same time.
+    The times have whole seconds.  So an announcement or an outage can begin and end at the same time.
     """
     rows = _read_moves(overview, now)
     owners = {service: vip.owner for vip in overview.vips if vip.answering for service in vip.services}
@@ -93,15 +117,15 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
         begin, end = _parse(outage.begin), _parse(outage.end) if outage.end else now
         if end >= now - HOUR and begin <= now:
             # A Service that has not moved is drawn on its present node for the whole hour.
-            whole_hour = Announcement(owners.get(outage.service) or UNKNOWN, now - HOUR, now)
+            whole_hour = Announcement(owners.get(outage.service) or SOME_NODE, now - HOUR, now)
             before = rows.get(outage.service) or [whole_hour]
             gap = Announcement(NO_NODE if outage.is_certain else UNKNOWN, begin, min(end, now))
             rows[outage.service] = _cut(before, gap)
     for service, row in rows.items():
         # No speaker confirms the last bar, so it may have ended at any time.
-        if service not in owners and row[-1].node not in _GAPS:
+        if service not in owners and row[-1].node not in (*_GAPS, SOME_NODE):
             row[-1] = replace(row[-1], node=f"{row[-1].node}?")
-    # Events outlive a deleted Service.
+    # Moves outlive a deleted Service.
     existing = {service for vip in overview.vips for service in vip.services}
     return {service: rows[service] for service in sorted(rows.keys() & existing)}
 

@@ -97,12 +97,22 @@ def pods_are_avoided(survey: Survey) -> Iterator[Finding]:
     }
     avoiding = {name: document for name, document in living.items() if document.avoided_pods.nodes}
     through = "" if len(avoiding) == len(living) else f" through {short_list(sorted(avoiding))}"
+    returned = {line.name for line in survey.nodes if line.is_reached_by_all}
+    if returned.issuperset(nodes):
+        yield Finding(
+            "note",
+            "is back; new connections avoid its former pods for up to a minute, until Kubernetes drops them",
+            subjects=(*make_subjects("Service", *services), *make_subjects("Node", *nodes)),
+            grade="seen",
+            about=short_list(nodes),
+        )
+        return
     evidence = ["the speakers find the node silent, hanging or rebooting"]
     if services:
         evidence.append(f"it has pods of {short_list(services)}")
     detours = [document.detour for document in avoiding.values()]
     if all(each.in_cluster for each in detours):
-        evidence.append("with kube-proxy this includes ClusterIPs, and later proxies' connections")
+        evidence.append("this includes ClusterIPs, and soon the requests of ingress controllers")
     evidence.append(f"open flows end after {max((each.connection_wait for each in detours), default=0)} s")
     yield Finding(
         "warning",

@@ -10,21 +10,17 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from crier.diagnosis.history import (
     Move,
-    Outage,
     list_moves,
     reconstruct_moves,
-    reconstruct_outages,
 )
-from crier.election.move_causes import NO_OTHER_OWNER
 from crier.kube.model.move_history import PastMove, format_history
 from crier.kube.model.timestamps import parse_time
-from speaker.controlplane.status.events import assigned, not_announced
+from speaker.controlplane.status.events import assigned
 from tests.crier_cli.builders import assigned_event, event
 from tests.speaker.controlplane.builders import service
 
@@ -53,22 +49,6 @@ def test_metallbs_speakers_write_only_a_text() -> None:
     message = assigned(service("web"), "a", why="no answer from b: it is down").message
     (move,) = reconstruct_moves([event("default/web", "nodeAssigned", message, FIRST)], {})
     assert (move.node, move.protocol, move.why) == ("a", "layer2", "no answer from b: it is down")
-
-
-def test_an_outage_lasts_until_a_node_answers_again() -> None:
-    ended = not_announced(service("web"), "no endpoint is ready")
-    events = [
-        assigned_event("default/web", "a", FIRST),
-        event("default/web", ended.reason, ended.message, THEN, facts=ended.facts),
-        # No ARP replies arrive for its address. addressAnsweredWell ends that.
-        event("default/db", "addressUnanswered", "", FIRST),
-    ]
-    assert reconstruct_outages(events) == (
-        Outage("default/db", FIRST, "", ""),
-        Outage("default/web", THEN, "", "no endpoint is ready"),
-    )
-    back = [assigned_event("default/web", "b", LAST), event("default/db", "addressAnsweredWell", "", LAST)]
-    assert [outage.end for outage in reconstruct_outages([*events, *back])] == [LAST, LAST]
 
 
 def test_a_repeated_event_is_two_moves() -> None:
@@ -132,28 +112,6 @@ def test_a_remembered_move_replaces_its_event_and_outlives_it() -> None:
 def started(node: str, at: str, why: str, cause: str = ""):
     announcement = assigned(service("web"), node, why=why, cause=cause)
     return event("default/web", "nodeAssigned", announcement.message, at, facts=announcement.facts)
-
-
-@pytest.mark.parametrize(
-    ("why", "cause", "is_gap"),
-    [
-        (NO_OTHER_OWNER, "", True),
-        ("a: its speaker is not reachable", "no_speaker", True),
-        (NO_OTHER_OWNER, "owner_failed", False),
-        ("b hands it over", "", False),
-    ],
-)
-def test_a_start_that_no_speaker_has_expected_ends_a_time_without_knowledge(why, cause, is_gap) -> None:
-    seen, starting, back = "2026-01-01T00:05:00Z", "2026-01-01T00:08:58Z", "2026-01-01T00:09:00Z"
-    events = [started("a", FIRST, NO_OTHER_OWNER), started("a", back, why, cause)]
-    for seen_at, begin in (((), FIRST), ((THEN, seen, starting), seen)):
-        found = [(each.begin, each.end, each.is_certain) for each in reconstruct_outages(events, seen_at)]
-        assert found == [(begin, back, False)] * is_gap
-
-
-def test_while_no_speaker_answers_nothing_is_known_since_the_last_sign() -> None:
-    (gap,) = reconstruct_outages([started("a", FIRST, NO_OTHER_OWNER)], [THEN], ["default/web"])
-    assert (gap.begin, gap.end, gap.is_certain) == (THEN, "", False)
 
 
 def test_two_quick_failures_are_not_shown_as_one() -> None:

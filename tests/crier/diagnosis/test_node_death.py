@@ -170,7 +170,7 @@ def test_only_a_proxy_needs_a_network_of_its_own():
 
 def test_status_describes_only_the_timeline_that_all_speakers_have():
     def read(state):
-        (finding,) = problems(change_documents(state, avoided_pods=AvoidedPods(("iris3",))), "dead-nodes")
+        (finding,) = problems(change_documents(state, avoided_pods=AvoidedPods(("gone",))), "dead-nodes")
         return ("ClusterIPs" in finding.evidence, "open flows end after 5 s" in finding.evidence)
 
     assert read(current()) == (True, True)

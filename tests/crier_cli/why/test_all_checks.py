@@ -291,3 +291,10 @@ def test_a_finding_is_weighed_against_working_clients(finding, with_replies, wit
 def test_egress_ranks_last():
     step = replace(ERROR, check="port")
     assert min(replace(ERROR, check="egress"), step, key=rank) is step
+
+
+def test_a_node_that_is_back_is_not_called_silent() -> None:
+    state = change_documents(cluster(), avoided_pods=AvoidedPods(("iris3",), (KEY,)))
+    (problem,) = (each for each in overview(state).problems if each.check == "dead-nodes")
+    assert (problem.severity, problem.about) == ("info", "iris3")
+    assert "is back" in str(problem)

@@ -42,7 +42,7 @@ def judge_clients(observed: Observations, announced: VipHealth) -> VipHealth:
     # Findings with the same heading and text are merged.
     cause = Finding(
         "warning",
-        "its clients get no reply" if blames_node else note,
+        "its clients get no reply" if blames_node else f"its clients fail: {note}",
         remedy,
         grade="possible",
         about=node if blames_node else observed.address,

@@ -17,6 +17,7 @@ from crier.diagnosis.history import Move
 from crier.diagnosis.lines import FamilyLine
 from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem, overview
+from crier.kube.model.incidents import Cause, Incident, Kind
 from tests.allocator.features.page.browser import run_in_browser
 from tests.allocator.features.page.builders import overview_with_a_move
 from tests.crier_cli.builders import NODES, cluster
@@ -222,3 +223,43 @@ def test_a_connection_that_hangs_does_not_hold_up_the_next_one(tmp_path):
     return [...titles];
     """
     assert run_in_browser(page, script, tmp_path, same=page) == ["no problems found – Crier"]
+
+
+def test_the_search_ignores_reasons_says_what_it_hides_and_closes_its_groups(tmp_path):
+    state = overview(cluster({f"s{number}": (f"10.20.30.{number}",) for number in range(10, 70)}))
+    moves = tuple(
+        Move(state.at, vip.services[0], vip.owner, "layer2", "old", "old died") for vip in state.vips
+    )
+    script = """
+    const field = page.getElementById("filter"), results = [];
+    const count = (css) => [...page.querySelectorAll(css)].filter((x) => x.checkVisibility()).length;
+    for (field.value of ["died", "s69", ""]) {
+      field.dispatchEvent(new Event("input"));
+      results.push([".vips tbody tr", "#hidden-problems"].map(count));
+    }
+    return [...results, count("details[open]")];
+    """
+    page = html.page(replace(state, moves=moves, problems=(Problem("error", "x", Message("fails")),)), "1")
+    assert run_in_browser(page, script, tmp_path) == [[0, 1], [1, 1], [0, 0], 0]
+
+
+def test_incidents_show_their_texts_as_text_and_a_gap_for_each_service_that_exists(tmp_path):
+    state = cluster({"web": ("10.20.30.1",), "six": ("2001:db8::1",)})
+    services = dict.fromkeys(("default/web", "default/six", "default/deleted"), state.read_at - 30)
+    times = {"begin": state.read_at - 90, "end": state.read_at - 30}
+    record = (
+        Incident(kind=Kind.SERVICE, cause=Cause.NO_POD, services=services, **times),
+        Incident(kind=Kind.BGP, subject="tor", nodes={"iris1": 1.0}, detail="<b>expired</b>", **times),
+    )
+    script = """
+    const read = (css) => [...page.querySelectorAll(css)].map((x) => x.textContent);
+    const gaps = [...page.querySelectorAll(".timeline .nobody")];
+    const widths = gaps.map((x) => parseFloat(x.getAttribute("width")));
+    return [read(".incidents").join(), read(".timeline li > span"), read(".legend").join(), widths];
+    """
+    page = html.page(overview(replace(state, incidents=record)), "1")
+    text, rows, legend, widths = run_in_browser(page, script, tmp_path)
+    assert "default/deleted" in text
+    assert "Reason: <b>expired</b>" in text
+    assert (rows, "not served" in legend) == (["default/six", "default/web"], True)
+    assert [round(each) for each in widths] == [61, 61]  # the axis begins shortly before the gap

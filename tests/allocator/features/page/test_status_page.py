@@ -28,7 +28,8 @@ from hypothesis import strategies as st
 from allocator.features.page import html
 from allocator.features.page.serve import OPTIONS, StatusPage
 from allocator.features.page.timeline import draw, find_announcements
-from crier.diagnosis.history import Move, Outage
+from crier.diagnosis.history import Move
+from crier.diagnosis.incidents import Outage
 from crier.diagnosis.lines import PoolLine
 from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem, overview
@@ -226,7 +227,7 @@ def test_the_timeline_shows_every_announcement() -> None:
     assert [item.end - item.begin for item in row] == [300.0, 300.0]  # from 07:50 and from 07:55
     assert row[-1].end == now
     drawn = draw(summary, {})  # {}: the nodes' colours
-    assert re.findall('x="([0-9.]+)%" width="([0-9.]+)%"', drawn) == [("0.0", "50.00"), ("50.0", "50.00")]
+    assert re.findall('x="([0-9.]+)%" width="([0-9.]+)%"', drawn) == [("9.09", "45.46"), ("54.55", "45.45")]
     assert "<svg" not in draw(replace(summary, moves=()), {})
 
 
@@ -308,7 +309,7 @@ def test_the_timeline_shows_when_no_node_served() -> None:
     still = replace(summary, moves=(), outages=(Outage("default/web", "2027-01-15T07:59:00Z", "", ""),))
     (announcements,) = find_announcements(still, now).values()
     assert [each.node for each in announcements] == [summary.vips[0].owner, ""]
-    assert "no node" in draw(still, {})
+    assert "not served" in draw(still, {})
 
 
 def test_many_vips_are_in_groups() -> None:
@@ -451,12 +452,10 @@ async def show_in_turn(page: StatusPage, monkeypatch, *states: ClusterState) -> 
     return response.body.decode()
 
 
-async def test_a_total_outage_is_in_the_title_and_a_gap_since_the_last_reading(monkeypatch) -> None:
+async def test_a_total_outage_is_in_the_title(monkeypatch) -> None:
     page = StatusPage(Api.__new__(Api), "metallb-system", "1")
     text = await show_in_turn(page, monkeypatch, replace(cluster(), read_at=AT - 30), cluster(silent=NODES))
     assert "<title>no speaker answers – Crier</title>" in text
-    begin, end = (format_time(at)[11:19] for at in (AT - 30, AT))
-    assert f"<title>unknown from {begin} to {end} UTC</title>" in text
 
 
 @pytest.mark.parametrize(("age", "is_starting"), [(1, True), (60, False)])

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from allocator.features.page.timeline import NO_NODE, find_announcements
-from crier.diagnosis.history import Outage
+from crier.diagnosis.incidents import Outage
 from crier.diagnosis.overview import Overview
 from crier.kube.model.timestamps import format_time
 from tests.allocator.features.page.builders import overview_with_a_move
