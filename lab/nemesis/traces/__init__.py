@@ -7,7 +7,7 @@ A *trial* is one fault on a cluster at rest, with a real kube-proxy, real pods a
   cluster.py   runs them                            traffic.py   is both ends of their flows
   trial.py     makes one fault, and returns everything that was recorded (records.py)
   oracle.py    finds the traces in the records      rules.py     decides which of them a fault may leave
-  report.py    prints them
+  report.py    prints them                          incidents.py compares Crier's own record with the fault
 
 The chaos test runs trials for each seed.  `tests/e2e/test_no_trace.py` and `bench/hiccups.py` run fixed ones.
 """

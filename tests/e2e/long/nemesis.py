@@ -30,6 +30,7 @@ from lab.nemesis.hunt import hunt
 from lab.nemesis.network import draw_network
 from lab.nemesis.traces.cluster import open_cluster
 from lab.nemesis.traces.faults import draw_faults, draw_variant
+from lab.nemesis.traces.incidents import compare_record, count_episodes
 from lab.nemesis.traces.report import list_problems, summarize
 from lab.nemesis.traces.trial import run_trial
 from lab.nemesis.verdict import check
@@ -67,9 +68,11 @@ def run_trials(seed: int, speakers: Speakers, options: argparse.Namespace) -> bo
         cluster.speaker_command = speakers.tested
         cluster.set_up()
         for fault in draw_faults(seed, variant.nodes):
+            episodes = count_episodes(cluster)
             trial = run_trial(cluster, fault)
+            of_record = [] if options.speakers else compare_record(cluster, fault, episodes)
             say(seed, summarize(trial))
-            for problem in list_problems(trial):
+            for problem in (*list_problems(trial), *of_record):
                 print(f"  {problem}")
                 has_passed = False
     if not has_passed:
