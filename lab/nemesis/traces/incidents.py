@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, TypeAlias
 
+from crier.kube import resources
 from crier.kube.model.incidents import RECORD_LEASE, IncidentLease, Kind
 from lab.hiccups.waiting import holds_within
 from lab.nemesis.traces.cluster import TrialCluster
@@ -22,10 +23,10 @@ Episodes: TypeAlias = Counter[tuple[str, str]]
 
 
 def count_episodes(cluster: TrialCluster) -> Episodes:
-    leases = cluster.kubelet.api.get(f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases")["items"]
+    lease = cluster.kubelet.api.get(resources.LEASES.path(SYSTEM, RECORD_LEASE))
     episodes: Episodes = Counter()
-    for lease in (each for each in leases if each["metadata"]["name"] == RECORD_LEASE):
-        for incident in IncidentLease.decode(json.dumps(lease).encode()).incidents:
+    for incident in IncidentLease.decode(json.dumps(lease).encode()).incidents if lease else ():
+        if incident.kind != Kind.CLUSTER:  # all speakers are restarted together between two trials
             episodes[incident.kind, incident.subject] += incident.count
     return episodes
 
