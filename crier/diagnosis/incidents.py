@@ -206,7 +206,7 @@ def _summarize(incident: Incident) -> str:
             what = f"the network failed for {nodes}"
         case Kind.CLUSTER:
             span = _format_span(incident.end - incident.begin)
-            return f"the first speaker started after an outage of all, of at most {span}"
+            return f"an outage of all speakers ended, after at most {span}"
         case Kind.BGP:
             what = f"{nodes} lost the BGP session with {incident.subject}"
         case Kind.SERVICE:

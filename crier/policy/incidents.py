@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import inf
 from typing import Final
 
 from msgspec.structs import replace
@@ -47,10 +48,11 @@ def merge_reports(record: Iterable[Incident], reported: Iterable[Incident]) -> l
 def trim(incidents: Iterable[Incident], count: int, size: int) -> list[Incident]:
     """Return at most `count` incidents in at most `size` bytes, the oldest first.
 
-    The newer half always stays.  Of the others, the most frequent subject loses its oldest incident, so a
-    node or a pod that keeps failing pushes out only its own past.  For the size, lists get shorter first.
+    The half that has ended last, or still lasts, always stays.  Of the others, the most frequent subject
+    loses its oldest incident, so a node or a pod that keeps failing pushes out only its own past.  For the
+    size, lists get shorter first.
     """
-    kept = sorted(incidents, key=find_sort_time)
+    kept = sorted(incidents, key=lambda each: (each.end or inf, each.begin))
     while len(kept) > count:
         frequency = Counter((each.kind, each.subject) for each in kept)
         kept.remove(max(kept[: -(count // 2)], key=lambda each: frequency[each.kind, each.subject]))
@@ -61,7 +63,7 @@ def trim(incidents: Iterable[Incident], count: int, size: int) -> list[Incident]
             kept = [shorten(each, listed) for each in kept]
         else:
             del kept[0]
-    return kept
+    return sorted(kept, key=find_sort_time)
 
 
 def find_sort_time(incident: Incident) -> float:
@@ -119,8 +121,7 @@ def _find_last_sight(incident: Incident) -> float:
 
 
 def _merge(known: Incident, new: Incident) -> Incident:
-    # The version that knows most about the end also says how the incident has ended.
-    best = max(known, new, key=_rank_end)
+    best = _choose_end(known, new)
     merged = replace(
         best,
         begin=(max if best.kind == Kind.CLUSTER else min)(known.begin, new.begin),
@@ -128,7 +129,7 @@ def _merge(known: Incident, new: Incident) -> Incident:
         longest=max(known.longest, new.longest),
         nodes=_unite(known.nodes, new.nodes, max),
         node_total=max(known.node_total, new.node_total),
-        services=_unite(known.services, new.services, max),
+        services=_unite(known.services, new.services, _take_first_end),
         service_total=max(known.service_total, new.service_total),
         takeovers=new.takeovers | known.takeovers,
         takeover_total=max(known.takeover_total, new.takeover_total),
@@ -136,12 +137,22 @@ def _merge(known: Incident, new: Incident) -> Incident:
     )
     # These incidents last until each of their nodes or Services has recovered.
     if ends := (merged.services if merged.kind == Kind.SERVICE else merged.nodes).values():
-        merged = replace(merged, end=max(merged.end, *ends) if all(ends) else 0.0)
+        merged = replace(merged, end=max(ends) if all(ends) else 0.0)
     return shorten(merged)
 
 
-def _rank_end(incident: Incident) -> tuple[float, bool]:
-    return _find_last_sight(incident), incident.end > 0
+def _choose_end(*versions: Incident) -> Incident:
+    """Return the version that says when and how the incident has ended.
+
+    A witness that has restarted meanwhile may have missed the end, and reports a later one.
+    """
+    most = max(each.count for each in versions)
+    ended = [each for each in versions if each.count == most and each.end]
+    return min(ended, key=lambda each: each.end) if ended else max(versions, key=lambda each: each.count)
+
+
+def _take_first_end(one: float, other: float) -> float:
+    return min(one, other) or max(one, other)
 
 
 def _unite[T](one: Mapping[str, T], other: Mapping[str, T], choose: Callable[[T, T], T]) -> dict[str, T]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import time
 from contextlib import contextmanager
@@ -149,3 +150,41 @@ def test_a_bad_week_outlives_a_restart_of_all_pods():
             trio.run(cluster.ready)
         print(text := run_history(cluster))
         assert [each["summary"] for each in played if each["summary"] not in text] == []
+
+
+@pytest.mark.long
+def test_a_death_without_the_api_server_is_written_afterwards_on_two_nodes():
+    with open_cluster(ClusterSettings(2, (WEB,))) as cluster:
+        owner, api, began = find_owner(cluster), cluster.processes.all["api"], time.time()
+        api.send(signal.SIGSTOP)
+        try:
+            cluster.power_off(owner)
+            time.sleep(25)
+        finally:
+            api.send(signal.SIGCONT)
+        ended = time.time()
+        trio.run(cluster.power_on, owner)
+        death = wait_for_incident(cluster, cause="reboot", nodes=[owner])
+        print(run_history(cluster))
+        assert_covers(death, began, ended)
+        assert death["moved_vips"]
+
+
+@pytest.mark.long
+def test_with_bgp_a_lost_session_and_a_death_are_recorded():
+    with open_cluster(ClusterSettings(len(NODES), (WEB,), router="frr")) as cluster:
+        cluster.lan.pause("node-2", 4)
+        wait_for_incident(cluster, kind="bgp")
+        trio.run(cluster.ready)
+        # On a busy machine, the lab's fast BFD also ends sessions of other nodes.
+        sessions = {node: trio.run(cluster.status, node)["bgp"][0] for node in NODES}
+        lost = {node for node, each in sessions.items() if each["counters"]["opens_sent"] > 1}
+        incidents = json.loads(run_history(cluster, "-o", "json"))["incidents"]
+        assert (
+            {"node-2"}
+            <= {node for each in incidents if each["kind"] == "bgp" for node in each["nodes"]}
+            <= lost
+        )
+        cluster.power_off("node-3")
+        assert wait_for_incident(cluster, nodes=["node-3"], is_over=False)["services"] == [WEB.key]
+        print(run_history(cluster))

@@ -20,7 +20,7 @@ from crier.kube.model.wire import decode_meta
 
 RECORD_LEASE: Final = "crier-incidents"
 ANNOTATION: Final = "crier.dev/incidents"
-MAX_REPORTED: Final = 12
+MAX_REPORTED: Final = 64
 MAX_RECORDED: Final = 200
 """Limits for the incidents in a report and in the record."""
 MAX_LISTED: Final = 100

@@ -94,3 +94,14 @@ def test_outages_are_those_of_the_record():
         (format_time(START + 10), "", True),
         (format_time(START + 20), format_time(START + 90), False),
     ]
+
+
+def test_a_witness_that_has_missed_the_end_does_not_prolong_an_incident():
+    gap = Incident(
+        kind=Kind.SERVICE, begin=START, end=START + 17, services={"x/y": START + 17}, service_total=1
+    )
+    for seen, late in (
+        (gap, replace(gap, end=START + 53, services={"x/y": START + 53})),
+        (DEATH, replace(DEATH, end=START + 900, cause="")),
+    ):
+        assert merge_reports([seen], [late]) == merge_reports([late], [seen]) == [seen]

@@ -6,7 +6,7 @@ import pytest
 
 from crier.diagnosis.incidents import describe_incidents
 from crier.inspect.speaker_documents import SpeakerBgpSession
-from crier.kube.model.incidents import MAX_WITNESSES, Cause, Connections, Kind
+from crier.kube.model.incidents import MAX_REPORTED, MAX_WITNESSES, Cause, Connections, Kind
 from crier.policy.incidents import merge_reports
 from speaker.features.incidents.first_start import FirstStart
 from speaker.features.incidents.journal import Journal
@@ -195,3 +195,13 @@ def test_only_the_first_speaker_after_an_outage_reports_it(peer_start, lease_cre
     outage = first.take_outage(lease_created, START + 10)
     assert (outage and (outage.kind, outage.end)) == ((Kind.CLUSTER, START + 4) if is_outage else None)
     assert first.take_outage(lease_created, START + 11) is None
+
+
+def test_the_end_of_a_long_death_is_reported_after_many_other_incidents():
+    nodes = ["a", *(f"n{number:03}" for number in range(2 * MAX_REPORTED))]
+    witness = Witness("a", nodes)
+    for node in nodes[2:]:
+        witness.live(5, {"n000"})
+        witness.live(2, {"n000", node})
+    witness.live(5)
+    assert tell(witness.journal)[0] == "n000 paused for 15 min"
