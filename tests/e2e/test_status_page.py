@@ -15,9 +15,12 @@ from dataclasses import replace
 import pytest
 import trio
 
+from crier.kube.model.lease import CONTROLLER_LEASE
+from crier.kube.model.timestamps import format_micro_time
+from crier.kube.resources import LEASES
 from lab.cluster import STATUS_PORT, Cluster, ClusterSettings
 from lab.host import netns, run_directory
-from lab.node.kubelet import slice_manifest
+from lab.node.kubelet import SYSTEM, slice_manifest
 from lab.services import CATALOGUE
 from tests.allocator.features.page.browser import LiveTab
 from tests.e2e.lab import remove_cluster
@@ -133,3 +136,15 @@ def test_clients_that_are_refused_are_counted(lab, wait_for):
 
     words = "default/web", "0 of", "attempts got a reply", "were refused"
     wait_for("#problems li", *words, meanwhile=lambda: netns.inside(lab.lan.client.netns, connect))
+
+
+@pytest.mark.long
+def test_a_standby_controller_shows_the_vips_and_the_incidents(lab, wait_for):
+    lab.lan.pause("node-2", 3)
+    wait_for(".incidents", "node-2 paused")
+
+    def hold_lease():
+        spec = {"holderIdentity": "another-controller", "renewTime": format_micro_time(time.time())}
+        lab.kubelet.api.merge(LEASES.path(SYSTEM, CONTROLLER_LEASE), {"spec": spec})
+
+    wait_for("[data-head=Role], .vips, .incidents", "standby", WEB.key, "node-2 paused", meanwhile=hold_lease)

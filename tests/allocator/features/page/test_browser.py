@@ -263,3 +263,16 @@ def test_incidents_show_their_texts_as_text_and_a_gap_for_each_service_that_exis
     assert "Reason: <b>expired</b>" in text
     assert (rows, "not served" in legend) == (["default/six", "default/web"], True)
     assert [round(each) for each in widths] == [61, 61]  # the axis begins shortly before the gap
+
+
+def test_a_service_with_only_bgp_is_drawn_as_served_around_its_gap(tmp_path):
+    state = cluster()
+    begin, end = state.read_at - 90, state.read_at - 30
+    gap = Incident(kind=Kind.SERVICE, cause=Cause.NO_POD, begin=begin, end=end, services={"default/web": end})
+    summary = overview(replace(state, incidents=(gap,)))
+    routed = replace(summary.vips[0], owner="", answering=(), protocols=("bgp",), bgp_nodes=NODES)
+    script = """
+    return [...page.querySelectorAll(".timeline title")].map((x) => x.textContent.split(" from")[0]);
+    """
+    page = html.page(replace(summary, vips=(routed,)), "1")
+    assert run_in_browser(page, script, tmp_path) == ["served", "not served", "served"]
