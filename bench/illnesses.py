@@ -3,7 +3,7 @@
     python bench/illnesses.py [--rows forward,reboot] [--systems crier,metallb]
 
 Needs root, a kube-apiserver and kube-proxy.  Prints a table in Markdown.  The section "Ill nodes" of
-bench/README.md describes the method.
+Each cell is one run with a real kube-proxy: the outage of new connections, watched for 15 s.
 """
 
 from __future__ import annotations

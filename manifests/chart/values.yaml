@@ -10,7 +10,6 @@ loadBalancerClass: ""
 # The configuration: for each kind, the name of an object and its spec (docs/guides/address-pools.md). `labels` and
 # `annotations` beside the fields of the spec go into its metadata. null removes an object of an earlier values file.
 #   ipAddressPools: {lan: {addresses: [192.0.2.200-192.0.2.250]}}
-#   ipAddressPools: {lan: {addresses: [0.0.0.0/32, "::200-::250"]}}   # from the router: docs/guides/dynamic-pools.md
 #   l2Advertisements: {lan: {}}
 # A server without a spare address offers its own, and needs no advertisement (docs/guides/dynamic-pools.md):
 #   ipAddressPools: {server: {addresses: [192.0.2.11/32]}}
@@ -289,7 +288,7 @@ speaker:
   extraEnv: []
   extraContainers: []
 
-# if a node dies, take its pods out of all Services in a few seconds instead of almost a minute; needs Kubernetes 1.30
+# if a node dies, take its pods out of all Services in a few seconds instead of most of a minute; needs Kubernetes 1.30
 podFailover:
   enabled: false
   # do nothing while more nodes, or more than a third of all nodes, are down

@@ -368,7 +368,7 @@ spec:
                       maxLength: 253
                     namespace:
                       type: string
-                      description: Namespace of the Secret.
+                      description: Ignored, as in MetalLB. The Secret must be in the speakers' namespace.
                       maxLength: 63
                 bfdProfile:
                   type: string
