@@ -83,6 +83,7 @@ from speaker.ipc.messages import (
     LazyDesiredState,
     PeersWithoutPath,
     PublishBid,
+    PublishProfile,
     PublishVerdicts,
     Seeds,
     Successors,
@@ -193,6 +194,8 @@ class DataPlane:
                 self.ownership.prefer_successors(message.nodes)
             case PublishBid(bid):  # the MED of this node's BGP routes, for the gossip metadata
                 self._perform(self.core.set_bid(bid, trio.current_time()))
+            case PublishProfile(profile):
+                self._perform(self.core.set_profile(profile, trio.current_time()))
             case PublishVerdicts(verdicts):
                 await self._perform_in_batches(self.core.publish_verdicts(verdicts, trio.current_time))
             case AskForTests():

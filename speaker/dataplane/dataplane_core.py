@@ -336,6 +336,11 @@ class DataPlaneCore:
         self.own.bid = bid
         yield from self._publish_metadata(now)
 
+    def set_profile(self, profile: int, now: float) -> Effects:
+        """Publish the checksum by which `crier` decides whether it must ask this speaker."""
+        self.own.profile = profile
+        yield from self._publish_metadata(now)
+
     def set_bpf_program(self, state: ConnectionRules, now: float) -> Effects:
         """Publish the state of connection persistence's BPF program.  A starting speaker waits for it."""
         self.own.bpf_program = state

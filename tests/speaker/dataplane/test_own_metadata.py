@@ -18,7 +18,7 @@ from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc import messages
-from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, Vip
+from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, PublishProfile, Vip
 from tests.speaker.ownership_helpers import VIP
 
 LAN = 7  # a network ID
@@ -83,6 +83,12 @@ async def test_a_node_says_that_it_can_serve_only_when_its_bpf_program_is_ready(
         await plane.handle(ConnectionRules(ready=is_ready, keeps=is_ready, spreads=False))
         about_kube_proxy = Ability.HAS_KUBE_PROXY | Ability.LACKS_KUBE_PROXY | Ability.KUBE_PROXY_FAILED
         assert published(plane).abilities & about_kube_proxy == said
+
+
+async def test_a_speaker_publishes_its_profile() -> None:
+    plane = start()
+    await plane.handle(PublishProfile(2**32 - 1))
+    assert published(plane).profile == 2**32 - 1
 
 
 def test_missing_interfaces_do_not_make_the_metadata_too_long() -> None:
