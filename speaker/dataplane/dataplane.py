@@ -188,22 +188,29 @@ class DataPlane:
             case AskLan(addresses):
                 self.core.self_checks.check_on_request(addresses, trio.current_time())
                 self._wakeup.set()
-            case KubeProxyState():
-                self._perform(self.core.set_kube_proxy(message, trio.current_time()))
+            case KubeProxyState() | PublishBid() | PublishProfile() | ConnectionRules():
+                self._perform(self._update_metadata(message, trio.current_time()))
             case Successors():  # the nodes that should get this node's VIPs if this speaker stops
                 self.ownership.prefer_successors(message.nodes)
-            case PublishBid(bid):  # the MED of this node's BGP routes, for the gossip metadata
-                self._perform(self.core.set_bid(bid, trio.current_time()))
-            case PublishProfile(profile):
-                self._perform(self.core.set_profile(profile, trio.current_time()))
             case PublishVerdicts(verdicts):
                 await self._perform_in_batches(self.core.publish_verdicts(verdicts, trio.current_time))
             case AskForTests():
                 self._perform(self.core.peer_protocol.ask_for_tests(message))
             case PeersWithoutPath(nodes):
                 self._perform(self.core.set_peers_without_path(nodes))
+
+    def _update_metadata(
+        self, message: KubeProxyState | PublishBid | PublishProfile | ConnectionRules, now: float
+    ) -> Effects:
+        match message:
+            case KubeProxyState():
+                return self.core.set_kube_proxy(message, now)
+            case PublishBid(bid):  # the MED of this node's BGP routes
+                return self.core.set_bid(bid, now)
+            case PublishProfile(profile):
+                return self.core.set_profile(profile, now)
             case ConnectionRules():  # the state of the BPF program that keeps connections when a VIP moves
-                self._perform(self.core.set_bpf_program(message, trio.current_time()))
+                return self.core.set_bpf_program(message, now)
 
     async def _apply_desired_state(self, state: DecodedState) -> None:
         state.epoch = time.time() - trio.current_time()
