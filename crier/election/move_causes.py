@@ -42,7 +42,7 @@ class MoveCause(StrEnum):
 
 PLANNED_CAUSES: Final = MoveCause.CORDON, MoveCause.TERMINATING_POD
 """The causes of planned moves.  A speaker reports these to the controller by their names."""
-NO_OTHER_OWNER: Final = "no other speaker has it"
+NO_OTHER_OWNER: Final = "no speaker had it, as after an outage of all nodes"
 """The text for a start without a known former owner, as after all speakers were down."""
 
 # Stored histories can lack the codes, and `move_history.py` then recovers them from these texts.

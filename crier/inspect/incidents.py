@@ -20,7 +20,7 @@ async def read_record(api: Api, namespace: str) -> list[Incident]:
 async def read_record_and_reports(api: Api, namespace: str) -> list[Incident]:
     """Add the speakers' reports, because the controller may have died with the node.  Raises ApiError."""
     record, reported = await read_record(api, namespace), await _read(api, namespace, labels=SELECTOR)
-    return narrow_cluster_outages(merge_reports(record, reported), 0.0)
+    return narrow_cluster_outages(merge_reports(record, reported))
 
 
 async def _read(api: Api, namespace: str, *, fields: str = "", labels: str = "") -> list[Incident]:

@@ -85,20 +85,21 @@ def shorten(incident: Incident, listed: int = MAX_LISTED) -> Incident:
     )
 
 
-def narrow_cluster_outages(record: Sequence[Incident], last_renewal: float) -> list[Incident]:
+def narrow_cluster_outages(record: Sequence[Incident], last_signs: Sequence[float] = ()) -> list[Incident]:
     """Let an outage of the cluster begin no earlier than the last sign of life before its end.
 
-    `last_renewal`: when a controller last renewed its Lease before a time without any controller; or 0.
+    `last_signs`: when Crier last ran before each time in which the controller, or all speakers, were missing.
+    Other incidents are signs, too, except those that the first speakers have seen at their start.
     """
-    signs = [last_renewal]
-    signs += (at for each in record if each.kind != Kind.CLUSTER for at in (each.begin, each.end))
-    signs += (each.end for each in record if each.kind == Kind.CLUSTER)
-    return [
-        replace(each, begin=max([each.begin, *(at for at in signs if at < each.end - START_TOLERANCE)]))
-        if each.kind == Kind.CLUSTER
-        else each
-        for each in record
-    ]
+    witnessed = [each.end for each in record]
+    witnessed += (each.begin for each in record if each.kind != Kind.CLUSTER)
+
+    def narrow(outage: Incident) -> Incident:
+        signs = [at for at in last_signs if at < outage.end]
+        signs += (at for at in witnessed if at < outage.end - START_TOLERANCE)
+        return replace(outage, begin=max([outage.begin, *signs]))
+
+    return [narrow(each) if each.kind == Kind.CLUSTER else each for each in record]
 
 
 def _take_first[T](entries: Mapping[str, T], count: int) -> dict[str, T]:

@@ -153,6 +153,22 @@ def test_a_bad_week_outlives_a_restart_of_all_pods():
 
 
 @pytest.mark.long
+def test_a_controller_that_outlives_all_nodes_knows_when_they_last_ran():
+    with open_cluster(ClusterSettings(2, (WEB,))) as cluster:
+        time.sleep(25)  # until the controller has found a speaker, and well after the installation
+        began = time.time()
+        for node in cluster.lan.nodes:
+            cluster.power_off(node)
+        time.sleep(10)
+        for node in cluster.lan.nodes:
+            trio.run(cluster.power_on, node)
+        for attempt in eventually():
+            with attempt:
+                assert began - 10 < parse_time(wait_for_incident(cluster, kind="cluster")["begin"]) <= began
+        print(run_history(cluster), time.strftime("%T", time.gmtime(began)))
+
+
+@pytest.mark.long
 def test_a_death_without_the_api_server_is_written_afterwards_on_two_nodes():
     with open_cluster(ClusterSettings(2, (WEB,))) as cluster:
         owner, api, began = find_owner(cluster), cluster.processes.all["api"], time.time()

@@ -76,7 +76,7 @@ def test_the_record_fits_into_a_lease_and_keeps_its_totals():
 def test_an_outage_of_the_cluster_begins_after_the_last_sign_of_life():
     outage = Incident(kind=Kind.CLUSTER, begin=START - 9999, end=START + 900)
     for renewal, begin in ((0, DEATH.end), (START + 830, START + 830), (START + 2000, DEATH.end)):
-        assert narrow_cluster_outages([DEATH, outage], renewal) == [DEATH, replace(outage, begin=begin)]
+        assert narrow_cluster_outages([DEATH, outage], [renewal]) == [DEATH, replace(outage, begin=begin)]
 
 
 def test_outages_are_those_of_the_record():

@@ -57,7 +57,7 @@ def furnished(kube: Kube, accounts: Accounts) -> Accounts:
     for number, name in enumerate(NODES, 1):
         rest.create("/api/v1/nodes", {"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}})
         rest.create(PODS, pod(f"speaker-{name}", "speaker", name))
-        address = f"192.0.2.{number}"
+        address = f"127.0.2.{number}"  # the controller sends to it
         running = {"phase": "Running", "podIP": address, "podIPs": [{"ip": address}]}
         rest.merge(f"{PODS}/speaker-{name}/status", {"status": running})
     rest.create(PODS, pod("controller-0", "controller", NODES[0]))
