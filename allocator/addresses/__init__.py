@@ -10,7 +10,7 @@ Which addresses may be used at all is decided in `crier/policy/`.
     review.py           the result of these stages for one Service
     state.py            what the stages remember from pass to pass
     request.py          what a Service requests; `external.py` adds spec.externalIPs
-    pending.py          the Services that wait for an address, and why
+    pending.py          the Services that wait for an address, and why; `queues.py` has their order
     table.py            which Service has which address; `assignment.py` has its entries
     sharing.py          which Services may share an address
     address_range.py    finds the lowest free address of a pool

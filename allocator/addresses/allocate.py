@@ -23,7 +23,7 @@ from allocator.addresses.choose import Choice, choose_addresses, choose_replacem
 from allocator.addresses.explain.refusals import explain
 from allocator.addresses.refusal import Refusal
 from allocator.addresses.request import AddressRequest
-from allocator.addresses.review import Allocate, Keep, ServiceReview
+from allocator.addresses.review import Allocate, Keep, ServiceReview, Turn
 from allocator.addresses.state import AllocatorState
 from allocator.steps import Steps
 from crier.kube.model.addresses import Address
@@ -50,10 +50,14 @@ class NewAddresses:
         self._trials = state.trials
 
     def allocate_all(self, reviews: Iterable[ServiceReview]) -> Steps[None]:
-        """Allocate the addresses that stage 1 has found missing.
+        """Allocate the addresses that stage 1 has found missing: first the claimed ones, then in turn."""
+        others = yield from self.allocate_claimed(reviews)
+        yield from self._state.for_each(others, self._allocate)
 
-        Services that request addresses come first.  Then come those whose choice is a former address, the
-        latest loss first, and then all others, the oldest first.
+    def allocate_claimed(self, reviews: Iterable[ServiceReview]) -> Steps[list[ServiceReview]]:
+        """Allocate the requested addresses, and then the former ones, the latest loss first.
+
+        Return the other Services that lack an address, the oldest first.
         """
         others: list[ServiceReview] = []
 
@@ -65,7 +69,7 @@ class NewAddresses:
 
         lacking = sorted(filter(self._may_lack_address, reviews), key=self._rank_claim)
         yield from self._state.for_each(lacking, allocate_if_claimed)
-        yield from self._state.for_each(sorted(others, key=_age), self._allocate)
+        return sorted(others, key=lambda each: each.turn)
 
     def _may_lack_address(self, review: ServiceReview) -> bool:
         assignment = self._table.assignment_of(review.service.key)
@@ -73,10 +77,10 @@ class NewAddresses:
             return assignment is not None and len(assignment.addresses) == 1
         return isinstance(review.decision, Allocate) and assignment is None
 
-    def _rank_claim(self, review: ServiceReview) -> tuple[float, str, str]:
+    def _rank_claim(self, review: ServiceReview) -> tuple[float, Turn]:
         losses = (each.until for each in self._table.reservations.of(review.service.key))
         is_request = review.resolved_request and review.resolved_request.addresses
-        return -inf if is_request else -max(losses, default=0.0), *_age(review)
+        return -inf if is_request else -max(losses, default=0.0), review.turn
 
     def _has_claim(self, review: ServiceReview) -> bool:
         """Return whether the Service requests addresses, or would get one that it had."""
@@ -101,6 +105,7 @@ class NewAddresses:
                 else choose_addresses(request, table)
             )
             review.refusal = explain(choice, request, table) if isinstance(choice, Refusal) else None
+            review.awaited_addresses = choice.addresses
             if isinstance(choice, Refusal):
                 return
             new = tuple(ip for ip in choice.addresses if not present or ip not in present.addresses)
@@ -207,8 +212,3 @@ class NewAddresses:
         key, avoided = review.service.key, self._table.avoided
         review.events += [avoided.make_replaced_event(key, address, new.addresses) for address in unusable]
         review.events_after_write = [events.assigned(key, new.addresses)]
-
-
-def _age(review: ServiceReview) -> tuple[str, str]:
-    """Return a sort key that puts the oldest Service first."""
-    return review.service.created, review.service.key

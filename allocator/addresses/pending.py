@@ -1,7 +1,8 @@
 """Tracks the *pending* Services, which lack an address, and builds the Events that say why.
 
-The allocator (`reconcile.py`) tries a pending Service again when an address becomes free, unless a free
-address would not help it, for example because its request is invalid.
+When an address becomes free, the allocator (`reconcile.py`) tries only the Services that can use it: those
+that request it, had it or were told to wait for it, and the first of those that take any address of its pool
+(`queues.py`).
 
 In each *pass* of the allocator, a `ServiceReview` collects the results for one Service.  A Service is pending
 if its review has a *refusal*, a reason why it gets no address, or if it is *deferred*: the address that it
@@ -10,17 +11,20 @@ will get is still in the status of another Service, until the controller has wri
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
 from allocator import events
+from allocator.addresses.avoided import ServiceAddresses
 from allocator.addresses.dhcp import LeaseKey
 from allocator.addresses.explain.explanation import Explanation, RefusalReason
+from allocator.addresses.queues import WaitingQueues, list_needs
 from allocator.addresses.request import AddressRequest
-from allocator.addresses.reservations import ReservationIndex
-from allocator.addresses.review import Keep, ServiceReview
+from allocator.addresses.review import Keep, ServiceReview, Turn
+from allocator.addresses.table import AllocationTable
 from allocator.events import ServiceEvent
+from crier.kube.model.addresses import Address
 from crier.kube.model.service import Service
 
 _RELEASE_MAY_HELP: Final = frozenset({RefusalReason.EXHAUSTED, RefusalReason.IN_USE})
@@ -34,23 +38,30 @@ _OTHER_POOL_MAY_HELP: Final = frozenset(RefusalReason) - {
 class PendingServices:
     """The Services that need more addresses than they have."""
 
-    def __init__(self, pool_namespace: str, reservations: ReservationIndex) -> None:
+    def __init__(self, pool_namespace: str, table: AllocationTable) -> None:
         """Start without Services.  `pool_namespace` appears in the commands that Events suggest."""
         self.awaited_leases: dict[str, LeaseKey] = {}
         """The DHCP lease for which each Service waits."""
-        self._pool_namespace, self._reservations = pool_namespace, reservations
-        self._should_retry: dict[str, bool] = {}
-        """Each pending Service, and whether to try it again when an address becomes free."""
+        self._pool_namespace, self._table, self._reservations = pool_namespace, table, table.reservations
+        self.services: set[str] = set()
+        self._by_address = ServiceAddresses()
+        """The particular addresses that may help each Service."""
+        self._queues = WaitingQueues(table)
         self._requests: dict[str, tuple[Service, AddressRequest]] = {}
         """A cache of the requests of pending Services, because parsing a large Service takes milliseconds."""
 
-    @property
-    def services(self) -> Collection[str]:
-        return self._should_retry.keys()
+    def find_waiting_for(self, freed: Iterable[Address]) -> set[str]:
+        """Return the Services that wait for one of these addresses in particular."""
+        return {key for address in freed for key in self._by_address.services.get(address, ())}
 
-    def list_to_retry(self) -> list[str]:
-        """Return the Services that a newly free address may help."""
-        return [key for key, should_retry in self._should_retry.items() if should_retry]
+    def list_turns(self, freed: Iterable[Address], is_refused: Callable[[str], bool]) -> list[Iterator[Turn]]:
+        """Return the queues of the Services that would take any of these addresses."""
+        return self._queues.list_turns(freed, is_refused)
+
+    def leave_queues(self, changed: Iterable[str]) -> None:
+        """Remove Services whose needs may have changed, so that their refusals hold up no other Service."""
+        for key in changed:
+            self._queues.discard(key)
 
     def find_cached_request(self, service: Service) -> AddressRequest | None:
         """Return the request of a pending Service if the Service has not changed since it was parsed."""
@@ -61,21 +72,29 @@ class PendingServices:
         self._requests.clear()
 
     def forget(self, service: str) -> None:
-        self._should_retry.pop(service, None)
+        self.services.discard(service)
+        self._by_address.put(service, ())
+        self._queues.discard(service)
         self._requests.pop(service, None)
         self.awaited_leases.pop(service, None)
         self._reservations.waiting_since.pop(service, None)
 
     def update(self, review: ServiceReview, now: float) -> None:
-        """Record whether a Service is pending after this pass, and whether a freed address may help it."""
-        key, refusal = review.service.key, review.refusal
-        if refusal is None and not review.is_deferred:
+        """Record whether a Service is pending after this pass, and which freed addresses may help it."""
+        key, refusal, request = review.service.key, review.refusal, review.resolved_request
+        if request is None or not review.is_pending:
             self.forget(key)
             return
         self._reservations.waiting_since.setdefault(key, now)
-        has_reservation = bool(self._reservations.of(key))
+        self.services.add(key)
         # Whatever its refusal, a Service would first get its reserved addresses back, which may become free.
-        self._should_retry[key] = refusal is None or refusal.reason in _RELEASE_MAY_HELP or has_reservation
+        reserved = (address for each in self._reservations.of(key) for address in each.addresses)
+        self._by_address.put(
+            key, (*reserved, *request.addresses, *request.external, *review.awaited_addresses)
+        )
+        self._queues.discard(key)
+        if not request.addresses and (refusal is None or refusal.reason in _RELEASE_MAY_HELP):
+            self._queues.add(review.turn, list_needs(request, self._table))
         if refusal is not None and refusal.awaited_lease is not None:
             self.awaited_leases[key] = refusal.awaited_lease
         elif refusal is not None:

@@ -19,7 +19,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from itertools import chain
+from heapq import merge
+from itertools import chain, groupby
 from math import inf
 from typing import TypeAlias
 
@@ -104,7 +105,7 @@ class Allocator:
         self._faulty_pools: tuple[str, ...] = ()
         self._existing = ExistingAddresses(self._state)
         self._new = NewAddresses(self._state, expects_probe)
-        self._pending = PendingServices(namespace, self.table.reservations)
+        self._pending = PendingServices(namespace, self.table)
         self._to_recheck: set[str] = set()
         """The Services that the next pass must include, although they themselves have not changed."""
         self._copies: Mapping[Address, str] = {}
@@ -209,8 +210,8 @@ class Allocator:
         # An address that its node no longer reports stays in the list, marked as dangerous.  Otherwise it
         # would be announced like any other, although another host may have it now.
         entries = keep_lost_entries(self.table.avoided.node_entries, entries, self.table.pools)
-        for address in self.table.set_node_entries(entries):
-            self._to_recheck.update(self.table.services_with(address))
+        if changed := self.table.set_node_entries(entries):
+            self._to_recheck.update(self._pending.services, *map(self.table.services_with, changed))
 
     def set_suspect_addresses(
         self,
@@ -269,7 +270,7 @@ class Allocator:
     def reconcile_in_steps(
         self, services: Mapping[str, Service], changed: Collection[str], busy: Collection[str], *, now: float
     ) -> Steps[AllocationPlan]:
-        """Run one pass over the changed Services, and over the pending ones if an address has become free.
+        """Run one pass over the changed Services, and over the pending ones that can use a freed address.
 
         Args:
             services: all Services, by `namespace/name`.  No argument may change until the pass has ended.
@@ -288,16 +289,35 @@ class Allocator:
         expired = self._former.take_expired(now)
         keys = {*changed, *expired, *self._to_recheck}.difference(busy)
         self._to_recheck.clear()
+        self._pending.leave_queues(keys)
         reviews = yield from self._review_existing(services, keys, this_pass)
         yield from self._new.allocate_all(reviews.values())
         # An allocation can free or share further addresses, so repeat until nothing changes.
-        while self.table.take_may_have_free_address():
-            waiting = self._existing.restores.waiting.union(self._pending.list_to_retry())
-            retries = [key for key in waiting if key not in reviews and key not in busy]
-            reviews |= yield from self._review_existing(services, retries, this_pass)
-            yield from self._new.allocate_all(reviews.values())
+        while freed := self.table.take_freed_addresses():
+            yield from self._offer(freed, reviews, services, busy, this_pass)
         self._is_first_pass = False
         return (yield from self._plan_writes(reviews.values(), now))
+
+    def _offer(
+        self,
+        freed: Collection[Address],
+        reviews: dict[str, ServiceReview],
+        services: Mapping[str, Service],
+        busy: Collection[str],
+        this_pass: PassInput,
+    ) -> Steps[None]:
+        """Offer freed addresses to the Services of `reviews`, and to pending ones, which it adds to them."""
+
+        def add_reviews(keys: Iterable[str]) -> Steps[None]:
+            if new := [key for key in keys if key not in reviews and key not in busy]:
+                reviews.update((yield from self._review_existing(services, new, this_pass)))
+
+        yield from add_reviews(self._existing.restores.waiting | self._pending.find_waiting_for(freed))
+        others = yield from self._new.allocate_claimed(reviews.values())
+        queues = self._pending.list_turns(freed, lambda key: key in reviews and reviews[key].is_pending)
+        for (_, key), _ in groupby(merge((each.turn for each in others), *queues)):
+            yield from add_reviews([key])
+            yield from self._new.allocate_all([reviews[key]] if key in reviews else [])
 
     def load(self, services: Mapping[str, Service], now: float) -> None:
         """Enter what the Services have, request and have had into the table, and allocate nothing."""

@@ -8,7 +8,7 @@ write and Events.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from allocator.addresses.assignment import Assignment
 from allocator.addresses.explain.explanation import Explanation
@@ -55,6 +55,13 @@ class KeepWithoutPool:
 Decision: TypeAlias = Keep | Allocate | Release | KeepWithoutPool
 
 
+class Turn(NamedTuple):
+    """A Service's place among those that need an address.  The oldest sorts first."""
+
+    created: str
+    service: str
+
+
 @dataclass(slots=True)
 class ServiceReview:
     """The inputs and results of one pass for one Service."""
@@ -81,7 +88,17 @@ class ServiceReview:
     """Why the Service does not get all addresses that it needs."""
     is_deferred: bool = False
     """True if its new address is still in another Service's status.  It waits until that is rewritten."""
+    awaited_addresses: tuple[Address, ...] = ()
+    """If it is pending, the addresses for which it is deferred, or that its refusal names."""
     events: list[ServiceEvent] = field(default_factory=list)
     """The Events to record at once."""
     events_after_write: list[ServiceEvent] = field(default_factory=list)
     """The Events to record once the Service's new status is written."""
+
+    @property
+    def is_pending(self) -> bool:
+        return self.refusal is not None or self.is_deferred
+
+    @property
+    def turn(self) -> Turn:
+        return Turn(self.service.created, self.service.key)

@@ -70,6 +70,10 @@ class HolderIndex:
     def services_with(self, address: Address) -> tuple[str, ...]:
         return tuple(sorted(self._holders.get(address, ())))
 
+    def find_shared_ip_annotation(self, address: Address) -> str:
+        """Return the annotation by which the holders share the address; "" if nobody can share it."""
+        return next((key.shared_ip_annotation for key in self._keys.get(address, ())), "")
+
     def add(self, address: Address, assignment: Assignment) -> bool:
         """Add a holder.  Return whether it is the first holder of the address."""
         holders = self._holders.setdefault(address, {})

@@ -14,7 +14,7 @@ POD_RANGE, and is used second.  If a printer replies at 192.0.2.9, that address 
 range, so it is avoided, and used last.  The gateway's address, with the risk CERTAIN, is never used.
 
 The table also notices when an address may have become free or shareable.  The allocator asks for that with
-`take_may_have_free_address`, and then tries the Services again that are waiting for an address.
+`take_freed_addresses`, and then tries the Services again that can use them (`pending.py`).
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class AllocationTable:
         """For each address that is pending release, the Services in whose status it still is."""
         self._pending_release: dict[str, frozenset[Address]] = {}
         """The same addresses by Service."""
-        self._may_have_free_address = False
+        self._freed: set[Address] = set()
         self._pools = PoolIndex(())
         self.configure(pools)
 
@@ -102,6 +102,9 @@ class AllocationTable:
 
     def services_with(self, address: Address) -> tuple[str, ...]:
         return self._holders.services_with(address)
+
+    def find_shared_ip_annotation(self, address: Address) -> str:
+        return self._holders.find_shared_ip_annotation(address)
 
     def ranges_of(self, pool: str) -> Sequence[AddressRange]:
         return self._ranges.get(pool, ())
@@ -231,22 +234,25 @@ class AllocationTable:
 
     # ---------------------------------------------------------------------- writing
 
-    def take_may_have_free_address(self) -> bool:
-        """Return whether an address may have become free or shareable since the last call."""
-        result, self._may_have_free_address = self._may_have_free_address, False
-        return result
+    def take_freed_addresses(self) -> set[Address]:
+        """Return the addresses that may have become free or shareable since the last call.
+
+        New pools and node entries do not count, because they change what each Service can use.
+        """
+        freed, self._freed = self._freed, set()
+        return freed
 
     def note_if_address_freed(self, service: str, before: Assignment | None) -> None:
-        """Compare a Service's assignment with the one that it had `before`, for `take_may_have_free_address`.
+        """Compare a Service's assignment with the one that it had `before`, for `take_freed_addresses`.
 
         `release` and `assign` cannot tell: the allocator calls both for each edited Service, and mostly
         assigns the same addresses again.
         """
         after = self._assignments.get(service)
         if before is not None and after != before:
-            self._may_have_free_address = True  # an address or a port may be free
-        elif before is None and after is not None and after.sharing_key.shared_ip_annotation:
-            self._may_have_free_address = True  # other Services may share the new address
+            self._freed.update(before.addresses)  # an address or a port may be free
+        if after is not None and after != before and after.sharing_key.shared_ip_annotation:
+            self._freed.update(after.addresses)  # other Services may share them
 
     def assign(self, assignment: Assignment) -> None:
         """Record an assignment.  It replaces the previous assignment of the Service.
@@ -299,7 +305,7 @@ class AllocationTable:
             The assignments that were removed, because no pool allows them any more.
         """
         before, self._pools = self._pools, PoolIndex(pools)
-        assignments, self._may_have_free_address = self._assignments, True
+        assignments = self._assignments
         self._assignments, self._holders = {}, HolderIndex(self._pools)
         pod_ranges = self.avoided.pod_ranges = self._find_overlapping_pod_ranges()
         self._ranges = {name: make_ranges(pool, pod_ranges) for name, pool in self._pools.pools.items()}
@@ -333,10 +339,9 @@ class AllocationTable:
         for changed in self.reservations.put(service, reservations):
             for address in changed.addresses:
                 self._update_range(address)
-            # If the Service has got its addresses back, `note_if_address_freed` decides.
+            # Even if the Service has got them back: those that have waited for them may use another pool now.
             if changed.state > State.REMEMBERED and changed not in self.reservations.of(service):
-                assignment = self._assignments.get(service)
-                self._may_have_free_address |= assignment is None or assignment.addresses != changed.addresses
+                self._freed.update(changed.addresses)
 
     def set_requested(self, service: str, addresses: Iterable[Address]) -> None:
         """Replace the addresses that a Service names, which other Services get last."""
@@ -346,9 +351,7 @@ class AllocationTable:
     def set_node_addresses(self, node_addresses: Mapping[Address, AddressUser]) -> None:
         """Replace the addresses of nodes and other hosts.  A Service that already has one keeps it."""
         before, self.avoided.hosts = self.avoided.hosts, node_addresses
-        self._update_changed(before, node_addresses)
-        if not before.items() <= node_addresses.items():  # an address has left its host
-            self._may_have_free_address = True
+        self._freed |= self._update_changed(before, node_addresses) & before.keys()
 
     def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> set[Address]:
         """Replace the *node entries*: the nodes' own addresses that a pool offers to Services on purpose.
@@ -356,10 +359,7 @@ class AllocationTable:
         Return the addresses whose entry has changed.
         """
         before, self.avoided.node_entries = self.avoided.node_entries, entries
-        changed = self._update_changed(before, entries)
-        if changed:
-            self._may_have_free_address = True
-        return changed
+        return self._update_changed(before, entries)
 
     def set_taken(self, taken: Mapping[Address, Taken]) -> set[Address]:
         """Replace the addresses at which ARP probes have found a host.  Return those that have changed."""
@@ -388,8 +388,7 @@ class AllocationTable:
         for address in changed | self.avoided.external_ips.put(service, external_ips):
             self._update_range(address)
         # Only a cluster IP can leave a Service without an address.  An external IP is merely chosen last.
-        if any(map(self._pools.pool_containing, changed)):
-            self._may_have_free_address = True
+        self._freed.update(filter(self._pools.pool_containing, changed))
 
     def is_still_in_other_status(self, addresses: Iterable[Address], service: str) -> bool:
         """Return whether one of the addresses is still in the status of another Service that has lost it."""
@@ -407,8 +406,7 @@ class AllocationTable:
         """Replace the addresses of `pending_release`."""
         before, after = self.pending_release(service), frozenset(addresses)
         self._replace_pending_release(service, after)
-        if not before <= after:
-            self._may_have_free_address = True
+        self._freed |= before - after
 
     @contextmanager
     def ignoring_pending_release(self, service: str) -> Iterator[None]:

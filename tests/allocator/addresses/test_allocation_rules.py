@@ -520,22 +520,19 @@ def test_the_table_refuses_an_address_under_the_name_of_another_pool() -> None:
 
 
 def test_only_an_address_that_becomes_free_causes_new_attempts() -> None:
-    """`take_may_have_free_address` reads and clears the flag that makes waiting Services try again.  An
-    address is *pending release* while it is in the status of a Service that has lost it.
-    """
+    """An address is *pending release* while it is in the status of a Service that has lost it."""
     table, address = AllocationTable(pools(MAIN)), ip_address(MAIN_0)
-    assert table.take_may_have_free_address(), "the pools are new"
     for _ in range(2):
         table.set_node_addresses({address: NodeAddress("node-1")})
         table.set_pending_release("web", [address])
-        assert not table.take_may_have_free_address()
+        assert not table.take_freed_addresses()
     with table.ignoring_pending_release("web"):
         assert not table.pending_release("web")
-    assert (table.pending_release("web"), table.take_may_have_free_address()) == ({address}, False)
+    assert (table.pending_release("web"), table.take_freed_addresses()) == ({address}, set())
     table.set_node_addresses({})
-    assert table.take_may_have_free_address()
+    assert table.take_freed_addresses() == {address}
     table.set_pending_release("web", [])
-    assert table.take_may_have_free_address()
+    assert table.take_freed_addresses() == {address}
 
 
 @pytest.mark.parametrize("seed", range(12))

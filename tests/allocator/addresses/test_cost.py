@@ -5,6 +5,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from crier.kube.model.service import ServicePort
 from tests.allocator.simulated_cluster import pool, service, simulate
 
 FIRST = ip_address("10.1.0.1")
@@ -55,6 +56,29 @@ def repair_late(count):
 @pytest.mark.parametrize("prepare", [shrink, delete_while_others_wait, repair_late])
 def test_a_change_of_all_services_takes_linear_time(prepare):
     assert count_calls(prepare(160)) < 4.4 * count_calls(prepare(40))
+
+
+WAITERS = {
+    "any address": lambda _: {},
+    "another pool": lambda _: {"annotations": {"metallb.io/address-pool": "manual"}},
+    "other addresses": lambda n: {"load_balancer_ip": str(FIRST + 1 + n)},
+    "one sharing key": lambda _: {"annotations": {"metallb.io/allow-shared-ip": "key"}},
+    "own sharing keys": lambda n: {
+        "annotations": {"metallb.io/allow-shared-ip": f"key{n}"},
+        "ports": (ServicePort("TCP", 1 + n),),
+    },
+}
+
+
+@pytest.mark.parametrize("describe", WAITERS.values(), ids=WAITERS)
+def test_a_freed_address_costs_the_same_however_many_services_wait(describe):
+    def count_for_deletion(count):
+        manual = pool("manual", "192.0.2.1/32", autoAssign=False)
+        cluster = full_pool(count + 1).set_pools(lan(count + 1), manual)
+        cluster.put(*(service(f"waits{n}", **describe(n)) for n in range(count))).settle()
+        return count_calls(lambda: cluster.delete("s0").wait(20))
+
+    assert count_for_deletion(60) < 1.1 * count_for_deletion(5)
 
 
 @pytest.mark.parametrize("free", [0, 1], ids=["only remembered addresses", "a free address"])

@@ -226,7 +226,7 @@ RETRIES = {
     "a new shareable address": (lambda table: table.note_if_address_freed("a", None), True),
     "a new unshared address": (lambda table: table.note_if_address_freed("unshared", None), False),
     "no address as before": (lambda table: table.note_if_address_freed("waiting", None), False),
-    "a fulfilled reservation": (lambda table: table.set_reservations("a", ()), False),
+    "the end of a memory": (lambda table: table.set_reservations("a", ()), False),
     "a status that is not written yet": (lambda table: table.set_pending_release("b", HELD.addresses), False),
     "a pod range outside the pools": (lambda table: table.set_pod_ranges({ip_network("::/1"): "n"}), False),
 }
@@ -238,9 +238,9 @@ def test_waiting_services_are_retried_only_after_a_change_that_may_help(change, 
     table.assign(HELD)
     table.assign(assignment("unshared", "192.0.2.2"))
     table.set_reservations("a", [Reservation("a", HELD.addresses, until=1.0, state=State.REMEMBERED)])
-    assert (table.reservations.changes, table.take_may_have_free_address()) == (1, True)  # as the pool is new
+    assert (table.reservations.changes, table.take_freed_addresses()) == (1, set())
     change(table)
-    assert table.take_may_have_free_address() == may_help  # "retry now"; each call resets the flag
+    assert table.take_freed_addresses() == set(HELD.addresses if may_help else ())
 
 
 def test_the_new_key_of_a_sharer_must_match_only_the_keys_of_the_others() -> None:
