@@ -6,7 +6,7 @@ the command `crier` can merge all reports without knowing which ones the record 
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
 from typing import Final
@@ -34,15 +34,26 @@ MAX_RECORD_SIZE: Final = 240_000
 def merge_reports(record: Iterable[Incident], reported: Iterable[Incident]) -> list[Incident]:
     """Return the record with the reported incidents, the oldest first."""
     merged = list(record)
+    indexes = _index_by_subject(merged)
     for incident in sorted(reported, key=lambda each: each.begin):
-        index = next((at for at, known in enumerate(merged) if _is_same(known, incident)), None)
+        of_subject = indexes[incident.kind, incident.subject]
+        index = next((at for at in of_subject if _is_same(merged[at], incident)), None)
         if index is None:
+            of_subject.append(len(merged))
             merged.append(incident)
         else:
             merged[index] = _merge(merged[index], incident)
         if len(merged) > 2 * MAX_RECORDED:
             merged = trim(merged, MAX_RECORDED, MAX_RECORD_SIZE)
+            indexes = _index_by_subject(merged)
     return trim(merged, MAX_RECORDED, MAX_RECORD_SIZE)
+
+
+def _index_by_subject(incidents: Iterable[Incident]) -> defaultdict[tuple[str, str], list[int]]:
+    indexes = defaultdict(list)
+    for index, incident in enumerate(incidents):
+        indexes[incident.kind, incident.subject].append(index)
+    return indexes
 
 
 def trim(incidents: Iterable[Incident], count: int, size: int) -> list[Incident]:
@@ -53,9 +64,15 @@ def trim(incidents: Iterable[Incident], count: int, size: int) -> list[Incident]
     size, lists get shorter first.
     """
     kept = sorted(incidents, key=lambda each: (each.end or inf, each.begin))
-    while len(kept) > count:
-        frequency = Counter((each.kind, each.subject) for each in kept)
-        kept.remove(max(kept[: -(count // 2)], key=lambda each: frequency[each.kind, each.subject]))
+    if (excess := len(kept) - count) > 0:
+        # When an incident is the oldest of its subject, that subject has this one and all later ones.
+        frequency = {
+            index: len(indexes) - position
+            for indexes in _index_by_subject(kept).values()
+            for position, index in enumerate(indexes)
+        }
+        dropped = set(sorted(range(len(kept) - count // 2), key=lambda index: -frequency[index])[:excess])
+        kept = [each for index, each in enumerate(kept) if index not in dropped]
     listed = MAX_LISTED
     while len(encode(kept).encode()) > size:
         if listed > 1:
@@ -107,8 +124,7 @@ def _take_first[T](entries: Mapping[str, T], count: int) -> dict[str, T]:
 
 
 def _is_same(one: Incident, other: Incident) -> bool:
-    if (one.kind, one.subject) != (other.kind, other.subject):
-        return False
+    """Return whether two incidents of one kind and subject are the same."""
     if one.kind == Kind.CLUSTER:
         return abs(one.end - other.end) <= START_TOLERANCE
     if one.kind == Kind.SERVICE:
@@ -157,7 +173,7 @@ def _take_first_end(one: float, other: float) -> float:
 
 
 def _unite[T](one: Mapping[str, T], other: Mapping[str, T], choose: Callable[[T, T], T]) -> dict[str, T]:
-    return {**one, **{name: choose(one.get(name, value), value) for name, value in other.items()}}
+    return {**one, **other, **{name: choose(one[name], other[name]) for name in one.keys() & other.keys()}}
 
 
 def _take_larger_counts(one: Connections, other: Connections) -> Connections:
