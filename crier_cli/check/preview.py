@@ -18,7 +18,7 @@ from allocator.addresses.status_write import addresses_in_status
 from crier.inspect.cluster import ClusterState
 from crier.kube import resources as api
 from crier.kube.model.errors import Problem
-from crier.kube.model.pool import read_pools
+from crier.kube.model.pool import Pool, read_pools
 from crier.policy.last_valid import LastValid
 from crier_cli.check.apply import HELM, KUBECTL
 from crier_cli.check.checker import Checker
@@ -156,7 +156,7 @@ class _Controller:
     ) -> None:
         self.applied: dict[str, int] = {}
         """The Services of the input, each with its position."""
-        self.problems: Sequence[Problem] = ()
+        self.problems: Sequence[Problem]
         """The errors of the pools."""
         self.live, self._cluster, self.overlay, self.lb_class = live, cluster, overlay, lb_class
         self._allocator = Allocator(lb_class=lb_class, namespace=live.namespace)
@@ -165,7 +165,10 @@ class _Controller:
         self._forecast = Forecast(self._allocator, live.services, cluster.read_at)
         self._allocator.set_namespaces(self._labels)
         self._allocator.restore_reservations(reservations, cluster.read_at)
-        self.reconfigure()
+        self._pools, self.problems = self._valid_pools.read(overlay.configuration.pools)
+        self._is_behind = True
+        """True if the allocator lacks edits of the pools or peers."""
+        self._catch_up()
         self.pending_at_start = {
             key for key, each in live.services.items() if each.is_served_by(lb_class) and not each.ingress_ips
         }
@@ -174,14 +177,28 @@ class _Controller:
         table = self._allocator.table
         return Allocation(self.live.services, table.pools, table.avoided.hosts, {}, {})
 
-    def reconfigure(self) -> None:
-        objects = self.overlay.configuration
-        pools, self.problems = self._valid_pools.read(objects.pools)
-        configure(self._allocator, replace(self._cluster, peers=objects.peers), pools, self.problems)
-        self._forecast.reconcile(self._forecast.services)
+    def _reconfigure(self) -> None:
+        """Read the pools again.  Their order matters only for edits that may take or give an address.
+
+        The allocator gets consecutive other edits together, because each costs a pass over all Services.
+        """
+        before, self._is_behind = self._pools, True
+        self._pools, self.problems = self._valid_pools.read(self.overlay.configuration.pools)
+        may_give = bool(self._allocator.pending) and not _keeps_pools(self._pools, before)
+        if self.problems or may_give or not _keeps_pools(before, self._pools):
+            self._catch_up()
+
+    def _catch_up(self) -> None:
+        if self._is_behind:
+            cluster = replace(self._cluster, peers=self.overlay.configuration.peers)
+            configure(self._allocator, cluster, self._pools, self.problems)
+            self._forecast.reconcile(self._forecast.services)
+            self._is_behind = False
 
     def apply(self, target: Target) -> None:
         (resource, namespace, name), services = target.key, self._forecast.services
+        if resource in (api.SERVICES, api.NAMESPACES):
+            self._catch_up()
         if resource is api.SERVICES:
             if service := self.overlay.apply_service(target, services.get(f"{namespace}/{name}")):
                 self._labels.setdefault(namespace, {NAME_LABEL: namespace})
@@ -194,10 +211,11 @@ class _Controller:
             self._allocator.set_namespaces(self._labels)
             self._forecast.reconcile([key for key in services if key.startswith(f"{name}/")])
         elif resource in (api.IP_ADDRESS_POOLS, api.BGP_PEERS):
-            self.reconfigure()
+            self._reconfigure()
 
     def delete(self, members: Iterable[Member]) -> list[str]:
         """Delete objects.  Return the titles of those whose deletion may have an effect."""
+        self._catch_up()
         deleted = [each for each in members if self.overlay.delete(each)]
         for each in deleted:
             if (each.group, each.kind) == ("", api.SERVICES.kind):
@@ -205,10 +223,11 @@ class _Controller:
                     f"{each.metadata.namespace}/{each.metadata.name}", "Helm would delete it"
                 )
         if deleted:
-            self.reconfigure()
+            self._reconfigure()
         return list(map(name_member, deleted))
 
     def finish(self) -> Allocation:
+        self._catch_up()
         return self._forecast.finish()
 
     def list_new_leases(self) -> list[str]:
@@ -224,6 +243,23 @@ class _Controller:
                 if holder in self.applied and address not in (*had, *table.requested.addresses_of(holder)):
                     return f"{why}, which is applied earlier and takes any address; apply {key} first"
         return why
+
+
+def _keeps_pools(before: Iterable[Pool], after: Iterable[Pool]) -> bool:
+    """Return whether all pools still exist, with their rules and at least their addresses."""
+    by_name = {pool.name: pool for pool in after}
+
+    def is_kept(old: Pool) -> bool:
+        new = by_name.get(old.name)
+        return new == old or (
+            new is not None
+            and replace(new, labels=old.labels, networks=old.networks, items=old.items) == old
+            and all(
+                any(each[0] in other and each[-1] in other for other in new.networks) for each in old.networks
+            )
+        )
+
+    return all(map(is_kept, before))
 
 
 def _report_overlaps(problems: Iterable[Problem], manifests: Manifests) -> None:

@@ -10,6 +10,7 @@ import itertools
 import json
 import random
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 import yaml
@@ -19,6 +20,7 @@ from allocator.addresses.reservations import GRACE_PERIOD as GRACE
 from crier.election import node_order
 from crier.kube import resources as api
 from crier_cli.check.apply import LAST_APPLIED
+from crier_cli.common.allocation import configure
 from tests.allocator.simulated_cluster import SimulatedCluster, key, pool, service, simulate
 from tests.crier_cli.check.preflight_builders import SYSTEM, workload
 from tests.crier_cli.check.previews import (
@@ -57,6 +59,19 @@ def test_a_lost_announcement_is_a_change(cluster):
 def test_the_preview_computes_no_order_of_nodes(cluster, monkeypatch):
     monkeypatch.delattr(node_order, "sha256")  # it would take a hash for each Service and node
     assert not preview(cluster, pool_manifest("more", "192.0.2.9/32")).changes
+
+
+def test_pools_that_only_grow_cost_one_pass_over_the_services(cluster):
+    more = [pool_manifest(f"more{number}", f"198.51.100.{number}/32") for number in range(5)]
+    with patch("crier_cli.check.preview.configure", wraps=configure) as use_pools:
+        result = preview(cluster, pool_manifest("lan", "192.0.2.0/28"), *more, service_manifest("dns"))
+    assert (kinds(result), use_pools.call_count) == ({"dns": "gains"}, 2), "the start, and all six"
+
+
+def test_a_waiting_service_gets_an_address_of_the_first_new_pool():
+    cluster = simulate([pool("lan", "192.0.2.1/32")], service("a"), service("b")).settle()
+    result = preview(cluster, pool_manifest("z", "192.0.2.9/32"), pool_manifest("y", "192.0.2.8/32"))
+    assert [each.after for each in result.changes] == [("192.0.2.9",)]
 
 
 def test_a_pool_that_overlaps_one_of_the_cluster_is_an_error(cluster):
