@@ -43,9 +43,9 @@ class AnnouncementChanges:
         old, new = self._before[key], self._after[key]
         if not old.ingress_ips or not new.ingress_ips:
             return ""
-        was, will_be = (each.announce(key, is_ordered=False) for each in (self._old, self._new))
+        was, will_be = self._old.announce(key), self._new.announce(key)
         # New addresses need new routes, and may be announced in another way.
-        is_comparable = new.ingress_ips == old.ingress_ips or not will_be.nodes
+        is_comparable = new.ingress_ips == old.ingress_ips or not will_be.is_announced
         compared = ServiceAnnouncement(key, has_endpoints=True, before=was, after=will_be)
         if why := find_outage(compared, self._new) if is_comparable else "":
             return why
@@ -73,7 +73,7 @@ class AnnouncementChanges:
         """Return whether a Service would have an address that no node announces."""
         if not (service := self._after[key]).ingress_ips:
             return False
-        will_be = self._new.announce(key, is_ordered=False)
+        will_be = self._new.announce(key)
         return not will_be.bgp and Reach.NO_INTERFACE in self._list_reach(self._new, service, will_be.layer2)
 
     def describe_unknown(self) -> list[str]:

@@ -76,7 +76,7 @@ def _show_changes(command: Command, result: Preflight) -> None:
 
 def _show_announcements(command: Command, result: Preflight) -> None:
     """Print a table of the Services, first those that differ."""
-    rows = sorted(result.announcements, key=lambda each: each.before == each.after)
+    rows = sorted(result.announcements, key=lambda each: each.is_unchanged)
     shown = rows if _is_wide(command) else rows[:_MAX_ROWS]
     table = Table("SERVICE", "ADDRESS", "ANNOUNCED NOW", "AFTER THE STEPS")
     for each in shown:
@@ -84,7 +84,7 @@ def _show_announcements(command: Command, result: Preflight) -> None:
             each.service if each.has_endpoints else f"{each.service} (once it has pods)",
             ", ".join(each.after.addresses) or "-",
             _describe(each.before),
-            "the same" if each.before == each.after else _describe(each.after),
+            "the same" if each.is_unchanged else _describe(each.after),
         )
     if shown:
         command.print_table(table)

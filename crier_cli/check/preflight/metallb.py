@@ -11,12 +11,15 @@ to ARP or NDP (best first), and its BGP routes.  `excluded` is True for a node w
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import groupby
+from operator import itemgetter
 from typing import Final, Self
 
+from crier.election.candidate_list import Candidates, Tiers
 from crier.election.cluster_state import Configuration, group_by_service
-from crier.election.node_order import sort_by_metallb_hash
 from crier.election.reasons import find_pool_or_obstacle
 from crier.kube.model.addresses import Address
 from crier.kube.model.advertisement import Advertisement, L2Advertisement
@@ -26,7 +29,7 @@ from crier.kube.model.community import read_communities
 from crier.kube.model.endpoints import find_usable_endpoints
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
-from crier_cli.check.preflight.announcements import Announcement, Route
+from crier_cli.check.preflight.announcements import Announcement, Route, sort_nodes
 from crier_cli.check.preflight.settings import (
     find_scheduled,
     is_switched_on,
@@ -133,6 +136,9 @@ class MetallbSpeakers:
         """The labels of each node that has a speaker and may announce."""
         self._selected: dict[int, frozenset[str]] = {}
         """A cache of the nodes that each advertisement or peer selects, by its `id`."""
+        self._tiers: dict[tuple[str, ...], Tiers] = {}
+        self._senders: dict[tuple[str, ...], list[tuple[BgpPeer, frozenset[str]]]] = {}
+        """The nodes for each set of L2Advertisements, and of BGPAdvertisements, by their names."""
 
     def announce(self, service: Service) -> Announcement:
         """Return the nodes that announce a Service, in layer 2 and to each BGP peer."""
@@ -153,19 +159,19 @@ class MetallbSpeakers:
             tuple(self._list_routes(addresses, bgp_advertisements, nodes)),
         )
 
-    def _find_serving_nodes(self, service: Service) -> frozenset[str]:
-        """Return the nodes that the endpoints allow.
+    def _find_serving_nodes(self, service: Service) -> tuple[str, ...] | None:
+        """Return the nodes that the endpoints allow; None for all.
 
-        Without endpoints, return all: otherwise neither side would announce, which would hide differences.
+        Without endpoints, allow all: otherwise neither side would announce, which would hide differences.
         """
         endpoints = list(find_usable_endpoints(self._slices.get(service.key, ())))
         if not endpoints:
-            return frozenset(self._node_labels)
+            return None
         names = {
             each.node_name for each in endpoints if each.ready or self._behavior.counts_terminating_endpoints
         }
         # With the policy Cluster, one endpoint lets all nodes announce.  With Local, only its own node.
-        return frozenset(self._node_labels if names and not service.has_local_policy else names)
+        return None if names and not service.has_local_policy else tuple(names)
 
     def _select_nodes(self, source: Advertisement | BgpPeer) -> frozenset[str]:
         if id(source) not in self._selected:
@@ -175,35 +181,45 @@ class MetallbSpeakers:
         return self._selected[id(source)]
 
     def _elect(
-        self, service: Service, address: Address, ads: tuple[L2Advertisement, ...], nodes: frozenset[str]
-    ) -> tuple[str, ...]:
+        self,
+        service: Service,
+        address: Address,
+        ads: tuple[L2Advertisement, ...],
+        only_on: tuple[str, ...] | None,
+    ) -> Sequence[str]:
         """Return the nodes that may respond to ARP or NDP, by their preference and then by MetalLB's hash."""
         may_share = not _SHARING_ANNOTATIONS.isdisjoint(service.annotations)
         if may_share and self._behavior.refuses_selected_sharing and any(ad.service_selectors for ad in ads):
             return ()
-        order = sort_by_metallb_hash(address, nodes & frozenset[str]().union(*map(self._select_nodes, ads)))
-        # `preferred` are the weighted `preferredNodeSelectors`.
-        preferences = [(self._select_nodes(ad), each) for ad in ads for each in ad.preferred]
+        if (names := tuple(ad.name for ad in ads)) not in self._tiers:
+            self._tiers[names] = self._group_by_weight(ads)
+        return Candidates(self._tiers[names], str(address), "", only_on, ())
 
-        def sum_weights(node: str) -> int:
-            labels = self._node_labels[node]
-            return sum(
-                each.weight
-                for selected, each in preferences
-                if node in selected and each.selector.matches(labels)
-            )
-
-        return tuple(sorted(order, key=sum_weights, reverse=True)) if preferences else order
+    def _group_by_weight(self, ads: tuple[L2Advertisement, ...]) -> Tiers:
+        """Return the selected nodes by the sum of their `preferredNodeSelectors`, the highest first."""
+        weights = Counter[str]()
+        for ad in ads:
+            for node in self._select_nodes(ad):
+                labels = self._node_labels[node]
+                weights[node] += sum(each.weight for each in ad.preferred if each.selector.matches(labels))
+        groups = groupby(weights.most_common(), key=itemgetter(1))
+        return tuple(frozenset(node for node, _ in group) for _, group in groups)
 
     def _list_routes(
-        self, addresses: tuple[Address, ...], ads: list[BgpAdvertisement], nodes: frozenset[str]
+        self, addresses: tuple[Address, ...], ads: list[BgpAdvertisement], only_on: tuple[str, ...] | None
     ) -> Iterator[Route]:
-        for peer in self._peers:
-            selected = frozenset[str]().union(
-                *(self._select_nodes(ad) for ad in ads if ad.selects_peer(peer.name))
-            )
-            if senders := tuple(sorted(self._select_nodes(peer) & selected & nodes)):
+        if (names := tuple(ad.name for ad in ads)) not in self._senders:
+            self._senders[names] = list(self._list_senders(ads))
+        for peer, nodes in self._senders[names]:
+            if senders := sort_nodes(nodes if only_on is None else nodes.intersection(only_on)):
                 families = self._behavior.list_families(peer)
                 yield from (
                     Route(str(each), peer.name, senders) for each in addresses if each.version in families
                 )
+
+    def _list_senders(self, ads: list[BgpAdvertisement]) -> Iterator[tuple[BgpPeer, frozenset[str]]]:
+        """Yield each peer that gets the routes of these advertisements, with the nodes that send them."""
+        for peer in self._peers:
+            selected = (self._select_nodes(ad) for ad in ads if ad.selects_peer(peer.name))
+            if nodes := frozenset[str]().union(*(each & self._select_nodes(peer) for each in selected)):
+                yield peer, nodes

@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Final, Self
 
-from crier.election.candidate_list import collect_nodes
+from crier.election.candidate_list import Candidates, collect_nodes
 from crier.election.candidates import (
     NodeExclusion,
     ServiceOptions,
@@ -31,7 +31,7 @@ from crier.kube.model.addresses import Address
 from crier.kube.model.advertisement import L2Advertisement, read_l2_advertisements
 from crier.kube.model.endpoints import Endpoint, EndpointSlice, has_usable_endpoint
 from crier.kube.model.node import Node
-from crier_cli.check.preflight.announcements import Announcement, Route
+from crier_cli.check.preflight.announcements import Announcement, Reasons, Route, sort_nodes
 from crier_cli.check.preflight.forecast import Allocation
 from crier_cli.check.preflight.settings import (
     Scope,
@@ -48,6 +48,7 @@ from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects, select
 from speaker.controlplane.bgp.routes import RoutePlanner
 from speaker.controlplane.bgp.service_routes import NotRouted, RouteDecision
 from speaker.controlplane.l2.plan import L2Plan, plan
+from speaker.ipc.sorted_vips import find_entries
 
 _ON_EVERY_NODE: Final = (
     EndpointSlice(namespace="", name="", service_key="", endpoints=(Endpoint(("192.0.2.1",), ""),)),
@@ -58,6 +59,7 @@ _SHIPPED_SCHEDULING: Final = (
     Setting(Scope.POD, "tolerations", "", CONTROL_PLANE_TOLERATIONS),
 )
 """The node selector and the tolerations of Crier's DaemonSet."""
+_PODS_OF_OTHER_SERVICE: Final = "another Service with the same address has its pods on other nodes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +87,19 @@ class _RoutingGroup:
     families: Mapping[str, frozenset[int]]
     """The IP versions of each peer."""
     decisions: Mapping[str, RouteDecision]
+
+    def explain(self, key: str, route: Route) -> str:
+        """Return why these nodes would not send a route."""
+        if key not in self.decisions:
+            return NotAnnounceable.OTHER_CLASS.text
+        if (objection := self.decisions[key].objection) is not None:
+            # Word the label exclude-from-external-load-balancers as in layer 2.
+            return NodeExclusion.EXCLUDED.text if objection is NotRouted.EXCLUDED else objection.text
+        if route.peer not in self.families:
+            return f"it would have no session with {route.peer}"
+        if route.family not in self.families[route.peer]:
+            return f"the BGPPeer {route.peer} gets IPv{route.family} routes only with dualStackAddressFamily"
+        return "no valid BGPAdvertisement or no endpoint allows the route"
 
 
 class CrierSpeakers:
@@ -121,6 +136,8 @@ class CrierSpeakers:
             objects.peers, objects.bgp_advertisements, objects.profiles, objects.communities, secrets
         )
         self._groups = list(self._plan_routes(bgp, configuration, setup)) if bgp.peers else []
+        self._explained: dict[object, tuple[Mapping[str, object], Reasons]] = {}
+        """The results of `explain_layer2`, each after the exclusions for which it holds."""
 
     @cached_property
     def _with_real_endpoints(self) -> L2Plan:
@@ -156,22 +173,16 @@ class CrierSpeakers:
             families = {peer.name: peer.versions for peer in node_configuration.peers_of(nodes[0])}
             yield _RoutingGroup(frozenset(each.name for each in nodes), families, routes.decisions)
 
-    def announce(self, key: str, *, is_ordered: bool = True) -> Announcement:
-        """Return the nodes that would announce a Service, in layer 2 and to each BGP peer.
-
-        `is_ordered`: the layer 2 nodes have the order of the election, which costs a hash for each.
-        """
+    def announce(self, key: str) -> Announcement:
+        """Return the nodes that would announce a Service, in layer 2 and to each BGP peer."""
         service = self._view.services[key]
         # With the policy Local, only the nodes with a pod may announce.  None means all nodes.
         allowed_nodes = find_nodes_allowed_by_endpoints(service, self._slices.get(key, _ON_EVERY_NODE))
         routes = self._list_routes(key, parse_status_addresses(service) or (), allowed_nodes)
-        nodes = self._elect(key, allowed_nodes)
-        return Announcement(
-            service.ingress_ips, tuple(nodes if is_ordered else collect_nodes(nodes)), tuple(routes)
-        )
+        return Announcement(service.ingress_ips, self._elect(key, allowed_nodes), tuple(routes))
 
     def list_advertisements(
-        self, key: str, nodes: Iterable[str]
+        self, key: str, nodes: Sequence[str]
     ) -> Iterator[tuple[str, tuple[L2Advertisement, ...]]]:
         """Yield each of a Service's layer 2 nodes with the L2Advertisements that select both.
 
@@ -180,7 +191,7 @@ class CrierSpeakers:
         planned = self._choose_plan(key).services.get(key)
         pool = self._configuration.pools.pool_containing(planned.ips[0]) if planned and planned.ips else None
         ads = self._configuration.advertisements(pool, self._view.services[key]) if pool else ()
-        for node in nodes:
+        for node in collect_nodes(nodes):
             yield node, tuple(each for each in ads if each.selects_node(self._view.nodes[node].labels))
 
     def _list_routes(
@@ -193,11 +204,9 @@ class CrierSpeakers:
                 groups_by_peer[peer].append(group)
         for peer, groups in sorted(groups_by_peer.items()):
             for ip in ips:
-                nodes = {
-                    node for group in groups if ip.version in group.families[peer] for node in group.nodes
-                }
-                if senders := nodes if allowed_nodes is None else nodes & allowed_nodes:
-                    yield Route(str(ip), peer, tuple(sorted(senders)))
+                nodes = _unite(*(each.nodes for each in groups if ip.version in each.families[peer]))
+                if senders := sort_nodes(nodes if allowed_nodes is None else nodes & allowed_nodes):
+                    yield Route(str(ip), peer, senders)
 
     def _choose_plan(self, key: str) -> L2Plan:
         """Return the layer 2 plan for a Service.
@@ -221,30 +230,48 @@ class CrierSpeakers:
         # candidates of this Service.
         for address in decision.addresses:
             if candidates and self._services_per_address[address] > 1:
-                first = next((each.candidates for each in layer2.find_vips(address)), ())
-                candidates = tuple(each for each in first if allowed_nodes is None or each in candidates)
+                vips = map(layer2.find_candidates, find_entries(layer2.grouped.vips, address))
+                if (first := next(filter(None, vips), None)) is None:
+                    return ()
+                only_on = first.only_on
+                if allowed_nodes is not None:
+                    only_on = tuple(collect_nodes(first) & collect_nodes(candidates))
+                candidates = Candidates(first.group, first.hashed, first.placed_on, only_on, first.not_on)
         return candidates
 
-    def explain_layer2(self, key: str, node: str) -> str:
-        """Return why a node would not respond to ARP or NDP for a Service."""
+    def explain_layer2(self, key: str, nodes: frozenset[str]) -> Reasons:
+        """Return why nodes would not respond to ARP or NDP for a Service."""
+        if not nodes:
+            return {}
         layer2 = self._choose_plan(key)
         if key not in layer2.services:
-            return NotAnnounceable.OTHER_CLASS.text
-        reason = read_lazy_decision(layer2, key).why_not_candidate(node)
-        return reason.text if reason else "another Service with the same address has its pods on other nodes"
+            return {NotAnnounceable.OTHER_CLASS.text: nodes}
+        decision = read_lazy_decision(layer2, key)
+        # Most Services have the exclusions of their advertisements, so their decisions are equal.
+        question = nodes, collect_nodes(decision.candidates), decision.objection and decision.objection.text
+        if question not in self._explained or self._explained[question][0] != decision.excluded:
+            reasons: dict[str, set[str]] = defaultdict(set)
+            for node in sort_nodes(nodes):
+                reason = decision.why_not_candidate(node)
+                reasons[reason.text if reason else _PODS_OF_OTHER_SERVICE].add(node)
+            self._explained[question] = decision.excluded, _freeze(reasons)
+        return self._explained[question][1]
 
-    def explain_bgp(self, key: str, node: str, route: Route) -> str:
-        """Return why a node would not send a route."""
-        group = next((each for each in self._groups if node in each.nodes), None)
-        if group is None:
-            return WithoutSpeaker.text
-        if key not in group.decisions:
-            return NotAnnounceable.OTHER_CLASS.text
-        if (objection := group.decisions[key].objection) is not None:
-            # Word the label exclude-from-external-load-balancers as in layer 2.
-            return NodeExclusion.EXCLUDED.text if objection is NotRouted.EXCLUDED else objection.text
-        if route.peer not in group.families:
-            return f"it would have no session with {route.peer}"
-        if route.family not in group.families[route.peer]:
-            return f"the BGPPeer {route.peer} gets IPv{route.family} routes only with dualStackAddressFamily"
-        return "no valid BGPAdvertisement or no endpoint allows the route"
+    def explain_bgp(self, key: str, nodes: frozenset[str], route: Route) -> Reasons:
+        """Return why nodes would not send a route."""
+        reasons: dict[str, set[str]] = defaultdict(set)
+        for group in self._groups if nodes else ():
+            if members := nodes & group.nodes:
+                reasons[group.explain(key, route)] |= members
+        if without_speaker := nodes.difference(*reasons.values()):
+            reasons[WithoutSpeaker.text] |= without_speaker
+        return _freeze(reasons)
+
+
+@lru_cache(maxsize=1024)
+def _unite(*groups: frozenset[str]) -> frozenset[str]:
+    return frozenset[str]().union(*groups)
+
+
+def _freeze(reasons: Mapping[str, set[str]]) -> Reasons:
+    return {text: frozenset(nodes) for text, nodes in reasons.items()}

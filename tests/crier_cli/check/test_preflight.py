@@ -112,8 +112,8 @@ def test_a_stock_installation_keeps_its_nodes_and_sessions():
     local = replace(WEB, external_traffic_policy="Local")
     result = preflight(local, slices=(slice_of("web", endpoint("n2"), endpoint("n1", ready=False)),), **BGP)
     (web,) = result.announcements
-    assert web.before == web.after
-    assert (web.after.layer2, web.after.bgp) == (("n2",), (Route("192.0.2.1", "tor", ("n2",)),))
+    assert web.is_unchanged
+    assert (tuple(web.after.layer2), web.after.bgp) == (("n2",), (Route("192.0.2.1", "tor", ("n2",)),))
     assert (result.changes, result.findings) == ((), ())
 
 
@@ -122,7 +122,7 @@ def test_the_steps_ignore_the_exclude_label_like_metallb_0_13(metadata):
     result = preflight(WEB, running=metallb(tag="v0.13.12", **metadata), nodes=(node("n1", EXCLUDED),))
     (error,) = errors(result)
     assert EXCLUDE_LABEL in error  # unlike MetalLB 0.13, Crier would exclude n1, the only node
-    assert result.announcements[0].after.layer2 == ("n1",)
+    assert tuple(result.announcements[0].after.layer2) == ("n1",)
     if metadata:
         assert written_file(result) == {"speaker": {"ignoreExcludeLB": True}}
     else:
@@ -131,14 +131,14 @@ def test_the_steps_ignore_the_exclude_label_like_metallb_0_13(metadata):
 
 def test_a_newer_metallb_reads_the_exclude_label_already():
     result = preflight(WEB, running=metallb(tag="v0.14.3"), nodes=(node("n1", EXCLUDED), node("n2")))
-    assert (result.findings, result.announcements[0].before.layer2) == ((), ("n2",))
+    assert (result.findings, tuple(result.announcements[0].before.layer2)) == ((), ("n2",))
     assert "exclude" not in printed_steps(result)
 
 
 def test_the_charts_value_for_the_exclude_label_needs_no_addition():
     running = metallb("--ignore-exclude-lb", annotations=HELM)
     result = preflight(WEB, running=running, nodes=(node("n1", EXCLUDED),))
-    assert (result.findings, result.announcements[0].after.layer2) == ((), ("n1",))
+    assert (result.findings, tuple(result.announcements[0].after.layer2)) == ((), ("n1",))
 
 
 def test_an_unknown_version_is_an_error_if_the_announcements_depend_on_it():
@@ -220,7 +220,7 @@ def test_an_affinity_for_a_nodes_name_holds_before_and_after():
     terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n2"]}]}]
     required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}
     (web,) = preflight(WEB, running=metallb(pod={"affinity": {"nodeAffinity": required}})).announcements
-    assert web.before.layer2 == web.after.layer2 == ("n2",)
+    assert tuple(web.before.layer2) == tuple(web.after.layer2) == ("n2",)
 
 
 @pytest.mark.parametrize("is_edited", [False, True])

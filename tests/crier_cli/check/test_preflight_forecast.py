@@ -14,6 +14,7 @@ from dataclasses import replace
 
 import pytest
 
+from crier.election import node_order
 from crier.election.reasons import NotAnnounceable
 from crier.inspect.surroundings import WEBHOOKS, Surroundings
 from crier.kube.model.pod import Pod
@@ -38,6 +39,18 @@ from tests.speaker.controlplane.bgp.builders import ad
 from tests.speaker.controlplane.builders import ad_object, endpoint, slice_of, with_labels
 
 WEB = service("web", "192.0.2.1", labels={"app": "web"})
+
+
+def test_the_comparison_computes_no_order_of_nodes(monkeypatch):
+    monkeypatch.delattr(node_order, "sha256")  # it would take a hash for each Service and node
+    shared = {"annotations": {"metallb.io/allow-shared-ip": "key"}}
+    services = WEB, service("a", "192.0.2.2", **shared), service("b", "192.0.2.2", **shared)
+    assert all(each.is_unchanged for each in preflight(*services, **BGP).announcements)
+    nodes = node("n1"), node("n2", network_unavailable=True)
+    *_, warning = preflight(*services, nodes=nodes, running=metallb(tag="v0.13.9")).findings
+    assert warning.cause.startswith("would no longer answer for default/a, default/b, default/web: ")
+
+
 LOCAL = replace(WEB, external_traffic_policy="Local")
 SHARING = replace(WEB, annotations={"metallb.io/allow-shared-ip": "key"})
 TERMINATING = endpoint("n1", ready=False, serving=True)
@@ -90,7 +103,7 @@ def test_a_preference_counts_only_for_the_nodes_of_its_advertisement(best, other
     ads = preferring(best, weight=1), preferring(other, weight=9, nodeSelectors=with_labels(name=best))
     for some in (ads[:1], ads):
         (web,) = preflight(WEB, nodes=nodes, l2_advertisements=some).announcements
-        assert web.before.layer2 == web.after.layer2 == (best, other)
+        assert tuple(web.before.layer2) == tuple(web.after.layer2) == (best, other)
 
 
 def test_a_route_needs_an_advertisement_for_the_pool_and_the_service():
