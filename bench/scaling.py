@@ -22,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from bench.workloads.workload import CHECKOUT, Cost, Group, WrongResult
 
-MODULES: Final = ("endpoint_changes", "edits", "allocation", "webhook", "command", "libraries")
+MODULES: Final = ("endpoint_changes", "edits", "allocation", "webhook", "command", "failures", "libraries")
 """The modules of `bench/workloads`, in the order of the table."""
 SCALE: Final = 10
 MOST_GROWTH: Final = 12.0

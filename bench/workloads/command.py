@@ -29,8 +29,7 @@ from lab.node.kubelet import pod_manifest
 
 PAGE_PORT: Final = 17472
 PAGE: Final = "the status page"
-PREFLIGHT_NODES: Final = 20
-PREFLIGHT: Final = f"crier check --cluster before a migration, {PREFLIGHT_NODES} nodes"
+PREFLIGHT: Final = "crier check --cluster before a migration"
 NODE: Final = name_node(7)
 WITH_CLUSTER: Final = {
     "crier status": ("status", "matches no running pod"),
@@ -93,8 +92,8 @@ def _write_manifests(path: Path, contents: Iterable[Stored]) -> None:
     path.write_text(yaml.dump_all(documents, Dumper=yaml.CSafeDumper), "utf-8")
 
 
-def measure_preflight(services: int, source: Path) -> dict[str, Cost]:
-    """Measure the check before a migration.  It lists all nodes for each Service, so the nodes are few."""
+def measure_preflight(nodes: int, source: Path) -> dict[str, Cost]:
+    services = SERVICES_PER_NODE * nodes
 
     def check(stage: Stage) -> dict[str, Cost]:
         _create_workload(stage, resources.DEPLOYMENTS, "controller")
@@ -102,7 +101,7 @@ def measure_preflight(services: int, source: Path) -> dict[str, Cost]:
         words, expected = ("crier", "check", "--cluster"), f"the other {services - 10} Services"
         return {PREFLIGHT: measure_command(source, words, expected, stage.start_command)}
 
-    return objects.play(PREFLIGHT_NODES, services, check, server=mixed_cluster.__name__)
+    return objects.play(nodes, services, check, server=mixed_cluster.__name__)
 
 
 def _create_workload(stage: Stage, kind: resources.Resource, component: str) -> None:
@@ -130,7 +129,7 @@ def measure_decode(frames: int, source: Path) -> dict[str, Cost]:
 
 GROUPS: Final = (
     Group((*WITH_CLUSTER, PAGE), f"nodes, {SERVICES_PER_NODE} Services each", 100, measure_with_cluster),
-    Group((PREFLIGHT,), "Services", 300, measure_preflight),
+    Group((PREFLIGHT,), f"nodes, {SERVICES_PER_NODE} Services each", 100, measure_preflight),
     Group(("crier check FILE",), "Services", 500, measure_check),
     Group(("crier decode",), "frames", 10_000, measure_decode),
 )
