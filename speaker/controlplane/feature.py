@@ -93,11 +93,18 @@ class ClusterObjects(Protocol):
     def is_current(self) -> bool:
         """True while the watches of all objects for the plan are open."""
 
+    @property
+    def changed_slices(self) -> Iterable[str]:
+        """The keys of all `slices` that have changed between the last two plans."""
+
     def speaker_nodes(self) -> frozenset[str]:
         """Return the nodes that have a speaker, also if it has not started yet."""
 
     def copy_all_services(self) -> dict[str, Service]:
         """Return `services`, and with `--avoid-dead-nodes-in-cluster` also all other Services."""
+
+    def find_any_service(self, key: str) -> Service | None:
+        """Return one Service of `copy_all_services`."""
 
     def follow_all_services(self, *, is_needed: bool) -> None:
         """Bring `slices` up to date, and say whether a change of any Service's pods must cause a plan."""

@@ -54,6 +54,8 @@ class EndpointTable:
         self._me = me
         self.by_service = CopyOnWriteDict[str, tuple[EndpointSlice, ...]]()
         """The endpoints of each Service that are ready, serving or on this node, by `namespace/name`."""
+        self.changed_slices: AbstractSet[str] = frozenset()
+        """The keys of the slices that the last `update` has found changed, also those of other Services."""
         self._slices = slices
         self._nodes = nodes
         self._names: dict[int, str] = {}
@@ -69,7 +71,8 @@ class EndpointTable:
         """Count `served` from now on, but not `others`.  Return the Services whose endpoints changed."""
         switched = (served - self._served) | (others & self._served)
         self._served ^= switched  # before `take_changes`, or one of their changes could be left waiting
-        changed = self._slices.take_changes()
+        self.changed_slices = self._slices.take_changes()
+        changed = set(self.changed_slices)
         if switched:
             changed.update(key for key, each in self._slices.objects.items() if each.service_key in switched)
         # "" is the node of an endpoint that names none.

@@ -28,6 +28,7 @@ from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
 from speaker.features.dead_nodes import probes, rules
+from speaker.features.dead_nodes.idle_plan import IdlePlanInputs, is_idle
 from speaker.features.dead_nodes.kernel import Kernel
 from speaker.features.dead_nodes.kube_proxy_view import KubeProxyView
 from speaker.features.dead_nodes.plan import Plan, make_plan
@@ -62,6 +63,8 @@ class DeadNodeAvoidance(Feature):
         self._is_outdated = False
         """True if the inputs of `_plan` have changed."""
         self._plan = Plan()
+        self._idle_inputs: IdlePlanInputs | None = None
+        """All that `_plan` depends on; None if it is not idle."""
         self._probe_at = 0.0
         self._problem = ""
         self._status = DetourStatus()
@@ -82,7 +85,10 @@ class DeadNodeAvoidance(Feature):
         if view.configuration is not None:
             self._pools = view.configuration.pools
         if self._timeline.knows_gone_nodes or self._plan.follows_slices:
-            self._is_outdated = True
+            cluster, idle = self._context.cluster, self._idle_inputs
+            self._is_outdated |= idle is None or idle.have_changed(
+                cluster.find_any_service, cluster.slices.objects, cluster.changed_slices
+            )
             self._update_due.set()
 
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
@@ -167,14 +173,18 @@ class DeadNodeAvoidance(Feature):
         cluster, now = self._context.cluster, trio.current_time()
         forgetting_time = find_forgetting_time(now, self._kube_proxy.written_until)
         if self._is_outdated or self._kernel.finished or self._plan.lingers_since < forgetting_time:
-            self._is_outdated = False
+            self._is_outdated, self._idle_inputs = False, None
             cluster.follow_all_services(is_needed=True)
             has_dead_node = any(phase.steps.gives_up for phase in self._phases.values())
             may_redirect = has_dead_node and self._context.settings.avoids_in_cluster
             neighbors = await trio.to_thread.run_sync(_read_neighbors) if may_redirect else {}
-            plan = await trio.to_thread.run_sync(
-                make_plan, self._collect_inputs(now, forgetting_time, neighbors)
+            inputs, slices = (
+                self._collect_inputs(now, forgetting_time, neighbors),
+                cluster.slices.objects.copy(),
             )
+            plan = await trio.to_thread.run_sync(make_plan, inputs)
+            if is_idle(plan, inputs):
+                self._idle_inputs = IdlePlanInputs(plan, inputs, slices)
             cluster.follow_all_services(is_needed=plan.follows_slices)
             self._plan = self._plan if plan == self._plan else plan
 

@@ -57,13 +57,15 @@ class WaitingClients(Feature):
         nursery.start_soon(self._close_on_request)
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
-        self._plan, node = plan, view.nodes.get(self._me)
+        before, self._plan, node = self._plan, plan, view.nodes.get(self._me)
         is_asked_to_close = node is not None and node.should_close_connections
         if is_asked_to_close and not self._was_asked_to_close:
             self._closing_due.set()
         self._was_asked_to_close = is_asked_to_close
-        if self._backups.list_waiting_ports():
-            self._prompts_due.set()
+        if vips := {port.vip for port in self._backups.list_waiting_ports()}:
+            changed = (each for change in plan.list_changes(before) for each in (change.before, change.after))
+            if any(ip_to_bytes(address) in vips for each in changed if each for address in each.addresses):
+                self._prompts_due.set()
 
     def handle_members(self) -> None:
         dataplane, now = self._context.dataplane, trio.current_time()

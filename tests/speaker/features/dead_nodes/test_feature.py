@@ -422,3 +422,22 @@ async def test_the_servers_are_prompted_when_their_node_is_back(cluster, kernel,
     assert [[*each.args[0]] for each in prompt.call_args_list] == [[orphan.reverse()]] * len(
         SERVER_PROMPT_DELAYS
     )
+
+
+@pytest.mark.parametrize("had_only_pod", [False, True])
+async def test_a_node_that_stays_off_costs_no_plan_for_other_services(
+    cluster, kernel, monkeypatch, had_only_pod
+):
+    monkeypatch.setattr(feature, "make_plan", plans := MagicMock(wraps=feature.make_plan))
+    async with after_each_input(cluster) as speaker:
+        await set_pods(cluster, PODS[1:] if had_only_pod else PODS)
+        await report(speaker, down=True)
+        await trio.sleep(10)
+        await set_pods(cluster, [] if had_only_pod else PODS[:1])
+        await trio.sleep(LINGER_TIME + 5)
+        count = plans.call_count
+        await cluster.make_service("other", "10.20.30.3")
+        await set_pods(cluster, PODS[:1], "other-1")
+        assert plans.call_count == count
+        await set_pods(cluster, PODS[:1] if had_only_pod else PODS)
+        assert set(list_backends(kernel)) == {1}
