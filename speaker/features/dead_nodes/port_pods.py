@@ -62,7 +62,7 @@ class PortPods(NamedTuple):
     port: int
     """The Service's port."""
     gone: Mapping[Backend, GonePod]
-    remaining: AbstractSet[Backend]
+    remaining: tuple[Backend, ...]
     """The ready pods that are not avoided."""
     chosen: tuple[Backend, ...]
     """Those of them that this node's kube-proxy would use, by their topology hints."""
@@ -202,7 +202,7 @@ class _Sorter:
         avoided = unwanted.intersection(self._select_near(ready)) | (gone.keys() - ready.keys())
         chosen = tuple(sorted(self._select_near(remaining)))
         dead = frozenset(address for (address, _), pod in gone.items() if self._is_dead(address, pod))
-        return PortPods(protocol, port, gone, remaining.keys(), chosen, tuple(sorted(avoided)), dead)
+        return PortPods(protocol, port, gone, tuple(sorted(remaining)), chosen, tuple(sorted(avoided)), dead)
 
     def _is_dead(self, address: bytes, pod: GonePod) -> bool:
         gives_up = pod.node in self._steps and self._steps[pod.node].gives_up
