@@ -9,7 +9,6 @@ import ctypes
 import enum
 import errno
 import os
-import platform
 import struct
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,7 +18,7 @@ Buffer: TypeAlias = "ctypes.Array[ctypes.c_char]"
 
 _SYSTEM_CALLS: Final = {"x86_64": 321, "aarch64": 280, "riscv64": 280}
 """The number of bpf(2) on each architecture."""
-_MACHINE: Final = platform.machine()
+_MACHINE: Final = os.uname().machine
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 _ATTRIBUTES: Final = 96
 """Bytes that the kernel gets with each command.  Those that a command does not use must be 0."""

@@ -7,7 +7,6 @@ the flag for MetalLB's manifests.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -67,6 +66,8 @@ def _find_meant(variable: str, flags: list[Flag]) -> str:
         return ""
     spellings = {_simplify(flag.name): flag.env or flag.name for flag in flags}
     spellings |= {_simplify(flag.env.partition("_")[2]): flag.env for flag in flags if flag.env}
+    import difflib  # only a mistake needs its memory
+
     similar = difflib.get_close_matches(_simplify(found[2]), spellings, n=1, cutoff=_SIMILAR)
     return spellings[similar[0]] if similar else ""
 
