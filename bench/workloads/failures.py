@@ -9,6 +9,7 @@ import random
 import socket
 import sys
 from collections.abc import Iterator
+from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
@@ -17,13 +18,18 @@ import trio
 
 from bench.large import objects
 from bench.large.objects import SYSTEM, Stage, name_node
-from bench.workloads.mixed_cluster import Stored
+from bench.workloads.mixed_cluster import SERVICES_PER_NODE, Stored
 from bench.workloads.programs import measure_command
 from bench.workloads.workload import Cost, Group, in_own_process, measure_call, require
+from crier.election.candidates import ServiceOptions
+from crier.election.cluster_state import Configuration
 from crier.kube import resources
 from crier.kube.model import incidents
 from crier.kube.model.incidents import MAX_REPORTED, MAX_WITNESSES, Cause, Incident, Kind
 from crier.policy.incidents import shorten, trim
+from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodes
+from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects
+from speaker.controlplane.bgp.routes import RoutePlanner
 from speaker.features.incidents.journal import MAX_REPORT_SIZE
 from speaker.features.persistence.kernel.keys import IPV4_PREFIX
 from speaker.features.persistence.kernel.layout import FLOW_KEY
@@ -31,9 +37,12 @@ from speaker.features.waiting_clients import lists
 from speaker.features.waiting_clients.backups import PROMPT_DELAYS, Backups
 from speaker.features.waiting_clients.sharing import Sharing
 from speaker.ipc.messages import MemberStatus
+from tests.speaker.controlplane import builders
+from tests.speaker.controlplane.bgp.builders import ad, peer
 
 HISTORY: Final = "crier history, with a full report from each speaker"
 LISTS: Final = "a speaker lists its connections ten times, and its backup prompts them"
+WAITS: Final = "BGP routes wait for two peers, while five nodes join"
 NODES_PER_RACK: Final = 20
 START: Final = 1.8e9
 HOUR: Final = 3600
@@ -41,7 +50,9 @@ HOUR: Final = 3600
 
 def _make_report(number: int, nodes: int) -> list[Incident]:
     rng, rack = random.Random(number), number // NODES_PER_RACK
-    services = {f"team-{each // 25}/s{each}": 0.0 for each in rng.sample(range(5 * nodes), 30)}
+    services = {
+        f"team-{each // 25}/s{each}": 0.0 for each in rng.sample(range(SERVICES_PER_NODE * nodes), 30)
+    }
     report = []
     for hour in range(MAX_REPORTED):
         begin, end = (round(START + HOUR * hour + delay + rng.random(), 3) for delay in (0, 40))
@@ -105,9 +116,38 @@ def measure_lists(count: int) -> dict[str, Cost]:
     return {LISTS: measure_call(share_and_prompt)}
 
 
+def measure_waits(count: int) -> dict[str, Cost]:
+    nodes = [builders.node(name_node(number)) for number in range(count)]
+    names = [f"s{number}" for number in range(SERVICES_PER_NODE * count)]
+    configuration, _ = Configuration.read([builders.pool_object("all", "10.200.0.0/16")], [])
+    view = builders.view(
+        [builders.service(name, objects.address_vip(number)) for number, name in enumerate(names)],
+        [builders.slice_of(name, builders.endpoint(nodes[at % count].name)) for at, name in enumerate(names)],
+        nodes,
+        configuration,
+    )
+    bgp_objects, options = BgpObjects((peer("left"), peer("right")), (ad(),)), ServiceOptions()
+    bgp, _ = BgpConfiguration.read(bgp_objects, configuration.pools.pools.values(), nodes[0])
+
+    def wait_and_announce() -> None:
+        planner = RoutePlanner(nodes[0].name, options)
+        for missing in range(5, -1, -1):
+            joined = {each.name for each in nodes[1 + missing :]}
+            others = OtherNodes(joined, joined, joined)
+            find_alternatives = partial(Alternatives.read, others, view.nodes, bgp_objects, options)
+            routes = planner.plan(
+                view, bgp, find_alternatives=find_alternatives, waiting_peers={"left", "right"}
+            )
+            require(len(routes.incomplete) == 2, "no route waits")
+        require(not planner.plan(view, bgp).incomplete, "routes still wait")
+
+    return {WAITS: measure_call(wait_and_announce)}
+
+
 GROUPS: Final = (
     Group((HISTORY,), "nodes", 100, measure_history),
     Group((LISTS,), "connections", 6000, in_own_process(measure_lists)),
+    Group((WAITS,), f"nodes, {SERVICES_PER_NODE} Services each", 100, in_own_process(measure_waits)),
 )
 
 if __name__ == "__main__":
