@@ -191,6 +191,14 @@ static __always_inline bool is_extension(__u8 protocol)
            protocol == IPPROTO_DSTOPTS;
 }
 
+/* Does for an IP header what `hide_from_verifier` does for a packet. */
+__noinline int hide_ip_header(struct ip_header *ip)
+{
+    int is_valid = true;
+    asm volatile("" : "+r"(is_valid) : "r"(ip) : "memory");
+    return is_valid;
+}
+
 static __always_inline bool read_ipv6(struct __sk_buff *skb, __u32 offset, struct ip_header *ip)
 {
     struct ipv6hdr header;
@@ -205,21 +213,22 @@ static __always_inline bool read_ipv6(struct __sk_buff *skb, __u32 offset, struc
 
     /* After too many extension headers, `protocol` is still one of them, and the packet belongs to no flow. */
     for (int i = 0; i < MAX_EXTENSION_HEADERS && is_extension(ip->protocol); i++) {
-        struct extension_header extension;
-        if (!READ(skb, ip->transport, &extension))
+        struct extension_header extension = {};
+        if (bpf_skb_load_bytes(skb, ip->transport, &extension, sizeof(extension)))
             return false;
         bool is_fragment = ip->protocol == IPPROTO_FRAGMENT;
         ip->protocol = extension.next;
         ip->transport += is_fragment ? sizeof(extension) : 8 * (extension.length + 1);
-        if (!is_fragment)
-            continue;
-        ip->fragment_id = extension.fragment_id;
-        if (extension.fragment & bpf_htons(IPV6_FRAGMENT_OFFSET)) {
-            ip->fragment = LATER_FRAGMENT;
-            break; /* the next bytes are data, and no header */
+        if (is_fragment) {
+            ip->fragment_id = extension.fragment_id;
+            if (extension.fragment & bpf_htons(IPV6_FRAGMENT_OFFSET))
+                ip->fragment = LATER_FRAGMENT;
+            else if (extension.fragment & bpf_htons(IPV6_MORE_FRAGMENTS))
+                ip->fragment = FIRST_FRAGMENT;
         }
-        if (extension.fragment & bpf_htons(IPV6_MORE_FRAGMENTS))
-            ip->fragment = FIRST_FRAGMENT;
+        hide_ip_header(ip);
+        if (ip->fragment == LATER_FRAGMENT)
+            break; /* the next bytes are data, and no header */
     }
     return true;
 }
@@ -291,6 +300,7 @@ static __always_inline enum kind read_error(struct __sk_buff *skb, struct packet
     hide_from_verifier(packet);
     if (!read_ip(skb, packet->ip.transport + sizeof(struct icmp_header), packet->is_ipv6, &quoted))
         return KIND_OTHER;
+    hide_ip_header(&quoted);
     if (quoted.fragment == LATER_FRAGMENT || !is_same_address(&quoted.source, &packet->ip.target))
         return KIND_OTHER;
     if (!READ(skb, quoted.transport, &start))

@@ -81,6 +81,13 @@ __noinline int find_place_after(__u32 link, node_t node)
     return MAX_ASKED;
 }
 
+/* Returns its argument.  The verifier does not know that, and so cannot tell the rounds of a loop apart by it. */
+__noinline __u32 hide_number(__u32 number)
+{
+    asm volatile("" : "+r"(number));
+    return number;
+}
+
 /* Returns the first node from a place on that has at least this reach, or 0. */
 __noinline node_t find_next_node(__u32 link, __u32 first_place, enum reach reach)
 {
@@ -91,7 +98,7 @@ __noinline node_t find_next_node(__u32 link, __u32 first_place, enum reach reach
         node_t node = order->nodes[place];
         if (!node)
             break;
-        if (place >= first_place && find_reach(link, node) >= reach)
+        if (hide_number(place) >= first_place && find_reach(link, node) >= reach)
             return node;
     }
     return 0;

@@ -69,8 +69,9 @@ static __always_inline struct step decide(struct frame *frame, struct flow *flow
     const struct step here = make_step(0, SIGNAL_TAKE);
     bool is_no = sender && (packet->ip.ttl == SIGNAL_NO || packet->ip.ttl == SIGNAL_NO_LAST);
     /* The packet may come from a node that this node does not know yet.  A reset would then end the connection of a
-     * third node, and a router would send a NO back for ever. */
-    if (may_be_signal(packet->ip.ttl) && !is_no)
+     * third node, and a router would send a NO back for ever.  A `sender` implies a signal; naming it here saves the
+     * verifier a third of its work. */
+    if ((sender || may_be_signal(packet->ip.ttl)) && !is_no)
         return is_question(packet->ip.ttl) && packet->kind == KIND_SEGMENT ? make_step(0, DISCARD) : here;
     if (packet->ip.fragment == LATER_FRAGMENT && !is_no)
         return make_step(follow_fragments(frame), SIGNAL_TAKE);

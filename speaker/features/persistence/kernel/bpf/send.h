@@ -55,15 +55,22 @@ static __always_inline bool confirm(struct frame *frame, node_t sender)
     return bpf_skb_store_bytes(frame->skb, 0, &frame->ethernet, 2 * ETH_ALEN, 0) == 0;
 }
 
+/* The later fragments have no ports, so they can only follow the first one.  Returns false if there is no room.
+ * It is not `static`, so that the verifier checks it only once. */
+__noinline int store_fragments(const struct ip_header *ip, node_t node, __u32 expires)
+{
+    if (!ip)
+        return false;
+    struct flow_key key = make_fragment_key(ip);
+    struct flow way = {.node = node, .expires = expires};
+    return bpf_map_update_elem(&fragments, &key, &way, BPF_ANY) == 0;
+}
+
 static __always_inline int send_to_peer(struct frame *frame, node_t node, struct peer *peer, enum signal signal)
 {
-    if (frame->packet.ip.fragment == FIRST_FRAGMENT) {
-        /* The later fragments have no ports, so they can only follow this one. */
-        struct flow_key key = make_fragment_key(&frame->packet.ip);
-        struct flow way = {.node = node, .expires = after(frame, FRAGMENT_TIME)};
-        if (bpf_map_update_elem(&fragments, &key, &way, BPF_ANY))
-            frame->counters->fragments_full++;
-    }
+    if (frame->packet.ip.fragment == FIRST_FRAGMENT &&
+        !store_fragments(&frame->packet.ip, node, after(frame, FRAGMENT_TIME)))
+        frame->counters->fragments_full++;
     if (!readdress(frame, peer->mac))
         return DROP;
     if (begin_test(frame, peer)) {
