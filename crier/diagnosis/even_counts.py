@@ -97,7 +97,10 @@ def _search_from(
             if mobility.size != size or not groups or mobility in visited:
                 continue
             visited.add(mobility)
-            for target in sorted(sorted(mobility.nodes - visited), key=load.__getitem__):
+            targets = mobility.nodes - visited
+            # `load` is in the order of names already.  A few nodes are sorted sooner than it is searched.
+            by_name = sorted(targets) if 16 * len(targets) < len(load) else filter(targets.__contains__, load)
+            for target in sorted(by_name, key=load.__getitem__):
                 chains[target] = [_Hop(node, mobility, target), *chains[node]]
                 queue.append(target)
                 visited.add(target)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from crier.policy.incidents import TOLERANCE, find_sort_time
 
 MIN_DRAWN_TAKEOVER: Final = 1000
 """Milliseconds of the shortest takeover that counts as an outage."""
+MAX_OUTAGES: Final = 1000
 MAX_ADVISED_WAIT: Final = 30
 """Seconds of the longest `--connection-wait` that is advised.  Kubernetes soon gives a node up anyway."""
 _SILENCES: Final[Mapping[str, str]] = {
@@ -124,9 +126,19 @@ def describe_incidents(record: Sequence[Incident]) -> tuple[IncidentLine, ...]:
 
 
 def list_outages(record: Sequence[Incident], services: Mapping[str, Service]) -> tuple[Outage, ...]:
-    """Return the outages of the Services that still exist, sorted by their start."""
-    outages = (outage for each in _explain_cut_offs(record) for outage in _find_outages(each, services))
-    return tuple(sorted(outages, key=lambda outage: (outage.begin, outage.service)))
+    """Return the last `MAX_OUTAGES` outages of the Services that still exist, sorted by their start."""
+
+    def find_last_time(incident: Incident) -> float:
+        return max(incident.begin, incident.end)
+
+    newest: list[Outage] = []
+    # An incident of the network is an outage of each Service, so skip those that are too old for the list.
+    for incident in sorted(_explain_cut_offs(record), key=find_last_time, reverse=True):
+        if len(newest) == MAX_OUTAGES and format_time(find_last_time(incident)) < newest[0].begin:
+            break
+        newest += _find_outages(incident, services)
+        newest = sorted(newest, key=attrgetter("begin", "service"))[-MAX_OUTAGES:]
+    return tuple(newest)
 
 
 def _explain_cut_offs(record: Sequence[Incident]) -> Iterator[Incident]:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace as replace_fields
+from unittest.mock import Mock
 
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from crier.diagnosis import incidents
 from crier.diagnosis.incidents import describe_incidents, list_outages
 from crier.kube.model.incidents import MAX_RECORDED, Cause, Incident, Kind, Takeover, decode, encode
 from crier.kube.model.timestamps import format_time
@@ -105,3 +107,15 @@ def test_a_witness_that_has_missed_the_end_does_not_prolong_an_incident():
         (DEATH, replace(DEATH, end=START + 900, cause="")),
     ):
         assert merge_reports([seen], [late]) == merge_reports([late], [seen]) == [seen]
+
+
+def test_outages_that_are_too_old_for_the_list_are_not_built(monkeypatch):
+    web = replace_fields(cluster().services["default/web"], created=format_time(START - 60))
+    services = {f"default/s{number}": web for number in range(7)}
+    record = [Incident(kind=Kind.CLUSTER, begin=START + 100 * n, end=START + 100 * n + 50) for n in range(30)]
+    record.append(Incident(kind=Kind.SERVICE, begin=START + 2850, services={"default/s1": 0}))
+    everything = list_outages(record, services)
+    monkeypatch.setattr(incidents, "MAX_OUTAGES", 10)
+    monkeypatch.setattr(incidents, "Outage", built := Mock(wraps=incidents.Outage))
+    assert list_outages(record, services) == everything[-10:]
+    assert built.call_count == 15
