@@ -127,7 +127,8 @@ async def show(command: Command) -> Exit:
     """Read the cluster, run all checks, print the results, and return the exit status."""
     # `host` also fetches the nodes' settings.  `recheck_lan` lets speakers send new ARP or NDP requests for
     # the Services' addresses.
-    cluster, report = await examine(command, ReadOptions(host=True, recheck_lan=True))
+    options = ReadOptions(host=True, recheck_lan=True, asks_everybody=command.lists_everything)
+    cluster, report = await examine(command, options)
     command.print_result("Doctor", report, print_checks)
     if report.counts["fail"]:
         return Exit.WRONG

@@ -36,7 +36,8 @@ def main(argv: list[str]) -> int:
 async def show(command: Command) -> Exit:
     # `host` also fetches the nodes' settings.  `recheck_lan` lets speakers send new ARP or NDP requests for
     # the VIPs.
-    cluster = await read_cluster_best_effort(command, ReadOptions(host=True, recheck_lan=True))
+    options = ReadOptions(host=True, recheck_lan=True, asks_everybody=command.lists_everything)
+    cluster = await read_cluster_best_effort(command, options)
     require_services_or_pools(cluster)
     with waiting_for(DIAGNOSIS):
         summary = overview(cluster)
@@ -57,6 +58,8 @@ def render(command: Command, summary: Overview, *, everything: bool = False) -> 
     hidden += _render_addresses(command, summary, everything=everything)
     if summary.incidents:
         command.say(f"Last incident: {summary.incidents[0]}. `crier history` has more.")
+    if summary.unasked_note:
+        command.out.say(summary.unasked_note, wrap=True)
     if hidden:
         command.say(f"`crier status --all` lists {', '.join(hidden)}.")
 

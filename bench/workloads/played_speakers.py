@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from bench.large.objects import FIRST_PORT, SUBNET, SYSTEM, address_node, name_node
 from bench.workloads.mixed_cluster import BORDER_NODES, PEER, SUBNET6
 from crier.inspect.pod_client import PodClient
+from crier.inspect.profiles import compute_profile
 from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.speaker_documents import (
     HostDocument,
@@ -41,13 +42,24 @@ RECENT_REPLIES: Final = 20
 """Other nodes' VIPs for which a speaker has asked the LAN lately."""
 
 
+def _make_head(number: int) -> SpeakerDocument:
+    """Return the head of a speaker's `/status`.  One speaker in a hundred has news, and so is asked."""
+    sessions = (SpeakerBgpSession(PEER, "10.0.0.1", state="Established"),)
+    head = SpeakerDocument(name_node(number), "1", bgp=sessions * (number < BORDER_NODES))
+    return replace(head, profile=compute_profile(head, (), has_news=number % 100 == 99))
+
+
 class _Cluster:
     """What all speakers know."""
 
     def __init__(self, nodes: int, plan: L2Plan) -> None:
         self.names, self.plan = [*map(name_node, range(nodes))], plan
-        members = (MemberStatus(name_node(n), address_node(n), 7946, "alive", True) for n in range(nodes))
-        self.members = Members(tuple(members), True)
+        members = (
+            MemberStatus(name_node(n), address_node(n), 7946, "alive", True, profile=_make_head(n).profile)
+            for n in range(nodes)
+        )
+        macs: dict[str, tuple[bytes, ...]] = {name_node(n): (n.to_bytes(6),) for n in range(nodes)}
+        self.members = Members(tuple(members), True, macs=macs)
         self.weights = make_weights(dict.fromkeys(self.names, 1))
         self.statuses: dict[str, VipStatus] = {}
         """What a speaker reports about the VIPs of other nodes."""
@@ -70,7 +82,7 @@ class _Speaker:
     def _take_snapshot(self) -> Snapshot:
         cluster = self._cluster
         statuses = dict(cluster.statuses)
-        for address in self._random.sample([*statuses], RECENT_REPLIES):
+        for address in self._random.sample([*statuses], min(len(statuses), RECENT_REPLIES)):
             statuses[address] = replace(statuses[address], answered_at=time.time() - self._random.random())
         for address in cluster.vips_by_node[self._name]:
             statuses[address] = replace(statuses[address], answering=True, interfaces=("eth0",))
@@ -80,9 +92,7 @@ class _Speaker:
 
     def _make_status(self, view: str) -> bytes:
         if view not in self._documents:
-            sessions = (SpeakerBgpSession(PEER, "10.0.0.1", state="Established"),)
-            head = SpeakerDocument(self._name, "1", bgp=sessions * (self._number < BORDER_NODES))
-            self._documents[view] = b"".join(self._take_snapshot().status(head, view))
+            self._documents[view] = b"".join(self._take_snapshot().status(_make_head(self._number), view))
         return self._documents[view]
 
     def _describe_host(self) -> HostDocument:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from crier.diagnosis.checks.hosts import UNASKED_CHECK, UNASKED_NOTE
 from crier.diagnosis.checks.programs import explain_total_silence
 from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.diagnose import diagnose
@@ -37,7 +38,7 @@ from crier.ops.remedies import Remedy
 from crier.ops.text import short_list
 
 MAX_MOVES: Final = 1000
-"""Largest number of moves, and of outages, in an overview."""
+"""Largest number of moves in an overview."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +134,11 @@ class Overview:
         return not any(problem.severity == "error" for problem in self.problems)
 
     @property
+    def unasked_note(self) -> str:
+        """A sentence about the speakers that were not asked; "" if all were."""
+        return UNASKED_NOTE if UNASKED_CHECK in self.unchecked else ""
+
+    @property
     def untested_warning(self) -> str:
         """A sentence about what no check can show, for VIPs that are not in layer 2; otherwise ""."""
         if any(vip.is_announced_elsewhere for vip in self.vips):
@@ -160,7 +166,7 @@ def overview(cluster: ClusterState) -> Overview:
         moves=list_moves(cluster.read_part.services.values(), cluster.events, owners, cluster.read_at)[
             :MAX_MOVES
         ],
-        outages=list_outages(cluster.incidents, served)[-MAX_MOVES:],
+        outages=list_outages(cluster.incidents, served),
         incidents=describe_incidents(cluster.incidents),
         problems=tuple(
             Problem.from_finding(each.for_all_subjects()) for each in findings if each.severity != "skipped"

@@ -5,14 +5,15 @@ also helps when a part of the cluster is broken.
 
 To keep the documents of a large cluster small, a few speakers return the view `all`, which covers the whole
 cluster.  The rest return the short view `own`, with only their own part, and `DocumentCompleter` fills in
-what that leaves out.
+what that leaves out.  Without `ReadOptions.asks_everybody`, `selection.py` decides which of the rest are
+asked at all, and `inference.py` builds the documents of the others.
 """
 
 from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -23,9 +24,13 @@ import msgspec
 import trio
 
 from crier.inspect.cluster import ClusterState, Controller, Speaker
+from crier.inspect.focus import select_services
 from crier.inspect.incidents import read_record
+from crier.inspect.inference import infer_speakers
 from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable, Via, add_query
+from crier.inspect.profiles import SMALL_CLUSTER
+from crier.inspect.selection import FIRST_VIEWS, MAX_ROUNDS, choose_speakers
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS, MAX_LISTED, DocumentCompleter
 from crier.inspect.speaker_documents import (
     ControllerDocument,
@@ -41,14 +46,14 @@ from crier.kube.model.advertisement import L2AdvertisementObject
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.dynamic_pools import STATE_LEASE, DynamicState, StateLease
-from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.endpoints import SERVICE_LABEL, EndpointSlice
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.incidents import Incident
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NodeFacts
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
-from crier.kube.model.states import ConfigurationState, ServiceBgpStatus, ServiceL2Status
+from crier.kube.model.states import SERVICE_NAME_LABEL, ConfigurationState, ServiceBgpStatus, ServiceL2Status
 from crier.kube.resources import Resource
 
 POD_SELECTORS: Final = ("app=metallb", "app.kubernetes.io/component in (controller,speaker)")
@@ -59,6 +64,8 @@ LAN_CHECKERS: Final = 3
 EVENT_SOURCES: Final = ("metallb-speaker", "metallb-controller")
 EVENTS_TIMEOUT: Final = 1.5
 """Seconds for which the status page waits for the Events of each source.  It is useful without them."""
+MAX_SELECTED: Final = 64
+"""Largest number of Services in one label selector."""
 MAX_EVENTS: Final = 32 * 1024 * 1024
 """Bytes of Events after which no more are read.  Any user can create Events of a MiB that name Crier as
 source.
@@ -87,6 +94,12 @@ class ReadOptions:
     """Let a few speakers send new ARP or NDP requests for the VIPs first, which the whole LAN gets."""
     summary: bool = False
     """For the status page: read only the Events of Services, and drop most annotations and labels."""
+    asks_everybody: bool = True
+    """False lets most speakers of a large cluster be inferred.  That is only for reports to people: a
+    subcommand that changes something needs each speaker's own word, and JSON has each speaker's counters.
+    """
+    focus: str = ""
+    """Limits Services, their objects and the VIPs to the focus of `NAME` or `NAMESPACE/NAME` (`focus.py`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,19 +112,23 @@ class Source:
     """True if only the objects in Crier's namespace are read."""
     labels: str = ""
     """Label selector of the objects."""
+    service_label: str = ""
+    """The label with the name of the Service to which an object belongs."""
 
 
 SOURCES: Final = (
     Source(resources.SERVICES, Service.decode, in_own_namespace=False),
-    Source(resources.ENDPOINT_SLICES, EndpointSlice.decode, in_own_namespace=False),
+    Source(
+        resources.ENDPOINT_SLICES, EndpointSlice.decode, in_own_namespace=False, service_label=SERVICE_LABEL
+    ),
     Source(resources.NODES, Node.decode, in_own_namespace=False),
     Source(resources.EVENTS, Event.decode, in_own_namespace=False),
     Source(resources.IP_ADDRESS_POOLS, PoolObject.decode),
     Source(resources.L2_ADVERTISEMENTS, L2AdvertisementObject.decode),
     Source(resources.BGP_ADVERTISEMENTS, BgpAdvertisementObject.decode),
     Source(resources.BGP_PEERS, BgpPeerObject.decode),
-    Source(resources.SERVICE_L2_STATUSES, ServiceL2Status.decode),
-    Source(resources.SERVICE_BGP_STATUSES, ServiceBgpStatus.decode),
+    Source(resources.SERVICE_L2_STATUSES, ServiceL2Status.decode, service_label=SERVICE_NAME_LABEL),
+    Source(resources.SERVICE_BGP_STATUSES, ServiceBgpStatus.decode, service_label=SERVICE_NAME_LABEL),
     Source(resources.CONFIGURATION_STATES, ConfigurationState.decode),
     Source(resources.LEASES, NodeFacts.decode, labels=f"{LABEL}={LABEL_VALUE}"),
 )
@@ -130,9 +147,13 @@ class ClusterReader:
         self._invalid_objects: dict[ObjectName, str] = {}
         self._forbidden_kinds: set[str] = set()
         self._speakers: dict[str, Speaker] = {}
+        self._asked_for_full_view: set[str] = set()
         self._completer = DocumentCompleter()
         self._controllers: list[Controller] = []
         self._incidents: list[Incident] = []
+        self._focus: frozenset[str] = frozenset()
+        self._other_vips: dict[str, str] = {}
+        self._knows_focus, self._has_objects = trio.Event(), trio.Event()
 
     @cached_property
     def _batch(self) -> Api:
@@ -144,15 +165,7 @@ class ClusterReader:
         Raises Unavailable if the API server does not respond.  Other errors go into `read_errors`.
         """
         async with trio.open_nursery() as nursery:
-            for source in SOURCES:
-                if options.kinds and source.resource.plural not in options.kinds:
-                    continue
-                if source.resource is resources.EVENTS:
-                    nursery.start_soon(self._list_events, source, options)
-                elif source.resource is resources.SERVICES and options.summary:
-                    nursery.start_soon(self._list, replace(source, decode=_decode_service_summary))
-                else:
-                    nursery.start_soon(self._list, source)
+            nursery.start_soon(self._list_objects, options)
             if not options.kinds or "leases" in options.kinds:
                 nursery.start_soon(self._read_incidents)
             if options.speakers:
@@ -160,6 +173,41 @@ class ClusterReader:
             surroundings = await read_surroundings(self._batch, self._namespace) if options.host else NOT_READ
         dynamic_pools = await self._read_dynamic_pools()
         return replace(self._make_state(options, surroundings), dynamic_pools=dynamic_pools).mark_unread()
+
+    async def _list_objects(self, options: ReadOptions) -> None:
+        """List all requested kinds but the pods."""
+        async with trio.open_nursery() as nursery:
+            for source in SOURCES:
+                if options.kinds and source.resource.plural not in options.kinds:
+                    continue
+                if source.resource is resources.EVENTS:
+                    nursery.start_soon(self._list_events, source, options)
+                elif source.resource is resources.SERVICES:
+                    nursery.start_soon(self._list_services, source, options)
+                elif source.service_label and options.focus:
+                    nursery.start_soon(self._list_in_focus, source)
+                else:
+                    nursery.start_soon(self._list, source)
+        self._has_objects.set()
+
+    async def _list_services(self, source: Source, options: ReadOptions) -> None:
+        if not options.focus:
+            await self._list(replace(source, decode=_decode_service_summary) if options.summary else source)
+            return
+        await self._list(replace(source, decode=bytes))
+        items = self._objects["services"]
+        chosen = select_services(items, options.focus)
+        self._objects["services"] = tuple(self._decode_valid(source, chosen or items))
+        if chosen:
+            self._focus = frozenset(service.key for service in self._objects["services"])
+        self._knows_focus.set()
+
+    async def _list_in_focus(self, source: Source) -> None:
+        """List the objects of the Services in the focus, and of all others with the same names."""
+        await self._knows_focus.wait()
+        names = sorted({key.partition("/")[2] for key in self._focus})
+        labels = f"{source.service_label} in ({','.join(names)})"
+        await self._list(replace(source, labels=labels) if 0 < len(names) <= MAX_SELECTED else source)
 
     async def _read_incidents(self) -> None:
         with suppress(ApiError):  # the list of the speakers' Leases reports that
@@ -225,10 +273,16 @@ class ClusterReader:
             invalid_objects=dict(sorted(self._invalid_objects.items())),
             forbidden_kinds=frozenset(self._forbidden_kinds),
             is_read_directly=self._pods.via is Via.NODE,
+            focus=self._focus,
+            other_vips=self._other_vips,
         ).with_services({service.key: service for service in objects.get("services", ())})
 
     async def _list_events(self, source: Source, options: ReadOptions) -> None:
         about = ",involvedObject.kind=Service" if options.summary else ""
+        if options.focus:
+            about = f",involvedObject.name={options.focus.rpartition('/')[2]}"
+            await self._knows_focus.wait()
+            about = about if self._focus else ""  # only a Service's name is safe in a selector
         timeout = EVENTS_TIMEOUT if options.summary else math.inf
         for name in EVENT_SOURCES:
             await self._list(source, fields=f"source={name}{about}", max_size=MAX_EVENTS, timeout=timeout)
@@ -270,7 +324,7 @@ class ClusterReader:
             self._note_error(kind, problem)
         self._objects[kind.plural] = (*self._objects.get(kind.plural, ()), *objects)
 
-    def _decode_valid(self, source: Source, items: list[bytes]) -> Iterator[Any]:
+    def _decode_valid(self, source: Source, items: Iterable[bytes]) -> Iterator[Any]:
         for item in items:
             try:
                 yield source.decode(item)
@@ -289,26 +343,48 @@ class ClusterReader:
             await self._read_speakers([pod for pod in pods.values() if pod.component == "speaker"], options)
 
     async def _read_speakers(self, pods: list[ProgramPod], options: ReadOptions) -> None:
-        """Fetch the view `all` from the first few speakers, and the view `own` from the rest."""
+        """Fetch the view `all` from the first few speakers, and the view `own` from those that are chosen."""
         pods = sorted(pods, key=lambda pod: (not pod.ready, pod.name))
+        asks_all = options.asks_everybody or len(pods) <= SMALL_CLUSTER
+        chosen, waiting = (pods, []) if asks_all else (pods[:FIRST_VIEWS], pods[FIRST_VIEWS:])
+        await self._ask(chosen, options, full_views=FULL_VIEW_SPEAKERS)
+        inferred = await self._ask_or_infer(waiting, options) if waiting else []
+        if not inferred:
+            await self._fetch_missing_full_views(pods, options)
+        await self._mark_replaced_pods()
+        self._speakers = {name: self._complete(speaker) for name, speaker in self._speakers.items()}
+        self._speakers |= {each.pod.name: each for each in inferred}
+
+    async def _ask_or_infer(self, waiting: list[ProgramPod], options: ReadOptions) -> list[Speaker]:
+        """Ask those of the pods that `selection.py` chooses, and return the inferred speakers of the rest."""
+        await self._has_objects.wait()
+        for _ in range(MAX_ROUNDS):
+            known = self._make_state(options, NOT_READ)
+            if not (chosen := choose_speakers(known, waiting)):
+                return list(infer_speakers(known, waiting))
+            await self._ask(chosen, options, full_views=0)
+            names = {pod.name for pod in chosen}
+            if not (waiting := [pod for pod in waiting if pod.name not in names]):
+                break
+        await self._ask(waiting, options, full_views=0)
+        return []
+
+    async def _ask(self, pods: list[ProgramPod], options: ReadOptions, *, full_views: int) -> None:
         waiting, without_lan = enumerate(pods), replace(options, recheck_lan=False)
 
         async def read_next() -> None:  # one speaker after the other, so that its requests share a connection
             for number, pod in waiting:
-                view = "all" if number < FULL_VIEW_SPEAKERS else "own"
+                view = "all" if number < full_views else "own"
                 await self._read_speaker(pod, options if number < LAN_CHECKERS else without_lan, view)
 
         async with trio.open_nursery() as nursery:
             for _ in range(MAX_AT_ONCE):
                 nursery.start_soon(read_next)
-        await self._fetch_missing_full_views(pods, options)
-        await self._mark_replaced_pods()
-        self._speakers = {name: self._complete(speaker) for name, speaker in self._speakers.items()}
 
     async def _fetch_missing_full_views(self, pods: list[ProgramPod], options: ReadOptions) -> None:
         """Ask further speakers for the view `all`, if fewer than half of the first few have returned it."""
         responding = [pod for pod in pods if (each := self._speakers.get(pod.name)) and each.document]
-        with_own_view = [pod for pod in responding if pod not in pods[:FULL_VIEW_SPEAKERS]]
+        with_own_view = [pod for pod in responding if pod.name not in self._asked_for_full_view]
         full_views = len(responding) - len(with_own_view)
         async with trio.open_nursery() as nursery:
             for pod in with_own_view[: max(0, FULL_VIEW_SPEAKERS // 2 - full_views)]:
@@ -323,6 +399,8 @@ class ClusterReader:
     async def _read_speaker(self, pod: ProgramPod, options: ReadOptions, view: str) -> None:
         """Fetch one speaker's documents, or note why that has failed.  A deleted pod is left out."""
         of_host = Speaker(pod)
+        if view == "all":
+            self._asked_for_full_view.add(pod.name)
 
         async def read_host() -> None:
             nonlocal of_host
@@ -367,8 +445,21 @@ class ClusterReader:
     async def _fetch_status(self, pod: ProgramPod, options: ReadOptions, view: str) -> SpeakerDocument:
         path = "/status?lan=now" if options.recheck_lan and view == "all" else "/status"
         document = await self._pods.fetch(pod, add_query(path, view=view), SpeakerDocument)
+        if options.focus:
+            document = await self._keep_focus(document)
         # `complete` expands the compact JSON.  The view `own` must wait until all full views have arrived.
         return document if document.view == "own" else self._completer.complete(document)
+
+    async def _keep_focus(self, document: SpeakerDocument) -> SpeakerDocument:
+        """Remove the reports about VIPs outside the focus, and note their owners."""
+        await self._knows_focus.wait()
+        kept = []
+        for vip in document.vips:
+            if self._focus and self._focus.isdisjoint(vip.services):
+                self._other_vips[vip.address] = vip.owner or ""
+            else:
+                kept.append(vip)
+        return msgspec.structs.replace(document, vips=tuple(kept))
 
     async def _fetch_why(
         self, pod: ProgramPod, options: ReadOptions, view: str, status: SpeakerDocument

@@ -61,6 +61,11 @@ class Command:
         """The namespace in which Crier runs."""
         return str(self.options.namespace)
 
+    @property
+    def lists_everything(self) -> bool:
+        """True if the output has the details of each node, so that each speaker must be asked."""
+        return bool(self.options.json or getattr(self.options, "all", False))
+
     def print_document(self, kind: str, document: Any) -> None:
         """Print the subcommand's result as JSON or YAML."""
         print_document(kind, document, as_yaml=self.options.yaml)

@@ -320,7 +320,8 @@ def _read_owners(cluster: ClusterState) -> dict[str, str]:
     """Return for each VIP the owner that most speakers name.  It comes last, and overwrites the others."""
     documents = cluster.speaker_reports.values()
     votes = Counter((vip.address, vip.owner) for document in documents for vip in document.vips)
-    return {address: owner for (address, owner), _ in reversed(votes.most_common()) if owner}
+    pairs = (*cluster.other_vips.items(), *(pair for pair, _ in reversed(votes.most_common())))
+    return {address: owner for address, owner in pairs if owner}
 
 
 def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2Plan:

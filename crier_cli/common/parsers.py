@@ -60,7 +60,9 @@ def make_parser(subcommand: str) -> Parser:
 
 def _status() -> Parser:
     flags = subcommand_parser("status", watch=True)
-    flags.add_argument("--all", action="store_true", help="show every problem, node, VIP and move")
+    flags.add_argument(
+        "--all", action="store_true", help="ask every speaker, and show every problem, node, VIP and move"
+    )
     return flags
 
 
@@ -71,7 +73,9 @@ def _why() -> Parser:
         metavar="[NAMESPACE/]SERVICE|ADDRESS",
         help="the Service to test, or its address, also as ADDRESS:PORT",
     )
-    flags.add_argument("--all", action="store_true", help="show every step, the nodes and the Events")
+    flags.add_argument(
+        "--all", action="store_true", help="ask every speaker, and show every step, the nodes and the Events"
+    )
     flags.add_argument(
         "--lan",
         metavar="INTERFACE",

@@ -169,7 +169,9 @@ async def test_the_probes_of_why_overlap(later_owner: str, autojump_clock: MockC
     play(why, "connect_as_client", 2, note_owner)
     play(local_probes, "_resolve", 1, lambda *arguments: arguments[-1])
     play(local_probes, "_try_ports", 1, lambda probe, *_: probe)
-    options = SimpleNamespace(service="web", lan=None, no_client_test=False, reach_application=False)
+    options = SimpleNamespace(
+        service="web", lan=None, no_client_test=False, reach_application=False, json=False
+    )
     await why._test_service(Command(options, Api.at("http://127.0.0.1:1"), None, None), "web")
     assert started_at == {"check_service": 0, "connect_as_client": 0, "_resolve": 0, "_try_ports": 1}
     assert tested_owners == sorted({"iris1", later_owner})

@@ -130,10 +130,12 @@ def _judge(overview: Overview) -> tuple[str, str]:
 
 
 def _summary(overview: Overview) -> str:
+    note = escape_html(overview.unasked_note)
     return (
         f"<p>{_count(len(overview.vips), 'VIP')} on {_count(len(overview.nodes), 'node')}, "
         f"namespace {escape_html(overview.namespace)}"
         f"{'. ' if overview.untested_warning else ''}{overview.untested_warning}</p>"
+        f"{note and f'<p><small>{note}</small></p>'}"
         f'<p class="when">as of <time datetime="{overview.at}">{overview.at.replace("T", " ")}</time></p>'
     )
 

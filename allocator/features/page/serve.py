@@ -1,7 +1,8 @@
 """Serves the controller's status page, as HTML and as JSON.
 
 The page shows the same overview as `crier status`.  It reads the API and the speakers' `/status` documents
-when a request arrives, at most once in `MAX_AGE` seconds.
+when a request arrives, at most once in `MAX_AGE` seconds.  Only the JSON, which has each speaker's counters,
+needs the answers of all speakers of a large cluster.
 """
 
 from __future__ import annotations
@@ -134,9 +135,11 @@ class StatusPage:
         thousands of Services, the work takes a second.  So threads do it, and the controller goes on.
         """
         async with self._lock:
-            if self._overview is None or trio.current_time() >= self._valid_until:
+            asks_everybody = render is _as_json
+            is_old = trio.current_time() >= self._valid_until
+            if self._overview is None or is_old or (asks_everybody and self._overview.unasked_note):
                 cpu_time = time.process_time()
-                cluster = await self._read_cluster()
+                cluster = await self._read_cluster(replace(OPTIONS, asks_everybody=asks_everybody))
                 await self._count_connections(cluster)
                 self._overview = await _in_thread(partial(overview, cluster))
                 self._responses = {}
@@ -179,14 +182,14 @@ class StatusPage:
             # Counting takes at most 1 % of the time.
             self._count_at = began + max(COUNT_INTERVAL, 100 * (trio.current_time() - began))
 
-    async def _read_cluster(self) -> ClusterState:
+    async def _read_cluster(self, options: ReadOptions) -> ClusterState:
         reader = ClusterReader(self._api, self._namespace, self._pods)
         if services := dict(self._services()):
-            cluster = await reader.read(replace(OPTIONS, kinds=OPTIONS.kinds - {"services"}))
+            cluster = await reader.read(replace(options, kinds=options.kinds - {"services"}))
             # Copy them again, because the speakers' reports may show a move that the first copy lacks.
             cluster = cluster.with_services(dict(self._services()) or services)
         else:
-            cluster = await reader.read(OPTIONS)
+            cluster = await reader.read(options)
         return replace(cluster, controller_started_at=self._started_at)
 
 

@@ -16,14 +16,13 @@ from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, make_subjects
+from crier.inspect.profiles import MIN_SILENCES
 from crier.ops.remedies import Remedy, node_remedy
 from crier.ops.silences import SILENCE_LIFETIME
 from crier.ops.text import format_age, short_list
 
 STARTUP_GRACE_PERIOD: Final = 30.0
 """Seconds that a new speaker gets to start connection persistence, before its absence is reported."""
-MIN_SILENCES: Final = 3
-"""Number of recent silences from which a node is reported.  The alert `CrierFlapping` has the same limit."""
 
 
 @check("silences")

@@ -36,6 +36,11 @@ SET_STRICT_ARP: Final = (
     f"| kubectl apply -f - && {RESTART_PROXIES}"
 )
 _DROPPED_PACKETS: Final = "packets with an asymmetric return path"
+UNASKED_CHECK: Final = "unasked-speakers"
+UNASKED_NOTE: Final = (
+    "Speakers with nothing to report were not asked. `crier status --all` also checks their ports, clocks, "
+    "MTUs, packet loss and routes, and shows whether they serve clients."
+)
 MAX_CLOCK_SKEW: Final = 1.0
 """Seconds by which a node's clock may differ from this machine's without a warning."""
 FATAL_CLOCK_SKEW: Final = 30.0
@@ -55,6 +60,13 @@ def unreported(survey: Survey) -> Iterator[Finding]:
     yield from merge_findings("Node", hints)
     if why := survey.why_missing("hosts"):
         yield Finding("skipped", why)
+
+
+@check(UNASKED_CHECK)
+def unasked(survey: Survey) -> Iterator[Finding]:
+    """Say what is not known because some speakers were not asked."""
+    if survey.cluster.inferred_count:
+        yield Finding("skipped", UNASKED_NOTE)
 
 
 @check("kube-proxy", needs=["hosts"])

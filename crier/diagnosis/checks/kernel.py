@@ -85,20 +85,25 @@ def _is_forwarding_off(host: HostDocument, name: str, *, is_ipv6: bool) -> bool:
 def limits(survey: Survey) -> Iterator[Finding]:
     """Report neighbor tables and socket buffers that are too small for one message to and from every node."""
     node_count = len(survey.cluster.speakers)
+    # Only the speakers that were asked have tested gossip ports, and so show the IP family of gossip.
+    ports = (port for host in survey.cluster.host_reports.values() for port in host.gossip)
+    families = sorted({"ipv6" if ":" in port.address else "ipv4" for port in ports})
     faults = (
         (node, fault)
         for node, host in survey.cluster.host_reports.items()
-        for fault in (*_check_neighbor_tables(host, node_count), *_check_receive_buffer(host, node_count))
+        for fault in (
+            *_check_neighbor_tables(host, node_count, families),
+            *_check_receive_buffer(host, node_count),
+        )
     )
     return merge_findings("Node", faults)
 
 
-def _check_neighbor_tables(host: HostDocument, node_count: int) -> Iterator[Finding]:
-    """Check the table of each IP family in which a speaker gossips.  An unreported sysctl is large enough."""
+def _check_neighbor_tables(host: HostDocument, node_count: int, families: list[str]) -> Iterator[Finding]:
+    """Check the table of each IP family in which speakers gossip.  An unreported sysctl is large enough."""
     entries = node_count + SPARE_NEIGHBOR_ENTRIES
     size = 2 ** math.ceil(math.log2(entries))
-    # `host.gossip` lists the other speakers' gossip addresses.
-    for family in sorted({"ipv6" if ":" in port.address else "ipv4" for port in host.gossip}):
+    for family in families:
         # The kernel removes entries early above gc_thresh2, and refuses new ones above gc_thresh3.
         thresh1, thresh2, thresh3 = (f"net.{family}.neigh.default.gc_thresh{number}" for number in (1, 2, 3))
         if host.kernel.get(thresh2, math.inf) < entries or host.kernel.get(thresh3, math.inf) < 2 * entries:

@@ -33,6 +33,7 @@ from crier.diagnosis.silent_pods import (
 from crier.diagnosis.transitions import is_recent
 from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
+from crier.inspect.profiles import MAX_LOOP_DELAY
 from crier.inspect.speaker_documents import PortCheck
 from crier.kube.model.annotations import ALERT_UNANNOUNCED
 from crier.kube.model.timestamps import format_time
@@ -46,8 +47,6 @@ MAX_RESTARTS: Final = 3
 """Number of restarts above which an unready pod counts as broken, even within the grace period."""
 UPDATE_GRACE_PERIOD: Final = 600.0
 """Seconds after the start of the newest speaker in which speakers may still have different versions."""
-MAX_LOOP_DELAY: Final = 0.5
-"""Longest stall of a speaker's event loop, in seconds, that is not reported.  A stall delays a failover."""
 
 
 @check("controller", ok="one controller is the leader", needs=["pods"])

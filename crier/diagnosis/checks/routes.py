@@ -102,7 +102,9 @@ def _cannot_serve(survey: Survey, node: str, vips: Sequence[VipLine]) -> bool:
     if document is None or not document.cannot_serve:
         return False
     vips_in_faults = {fault.address for fault in document.cannot_serve}
-    return any(vip.address in vips_in_faults for vip in vips) and all(vip.owner != node for vip in vips)
+    # A VIP outside the focus of `crier why` may be in the same network.
+    may_concern = not vips_in_faults.isdisjoint((*survey.cluster.other_vips, *(vip.address for vip in vips)))
+    return may_concern and all(vip.owner != node for vip in vips)
 
 
 def _has_host_route(survey: Survey, host: HostDocument, vip: VipLine) -> bool:
@@ -113,7 +115,7 @@ def _has_host_route(survey: Survey, host: HostDocument, vip: VipLine) -> bool:
     vip_subnet = [f"{vip.address}/{64 if ':' in vip.address else 24}"]
     targets = (route.network.partition("/")[0] for route in host.routes)
     near = {target for target in targets if is_within(target, vip_subnet)}
-    return bool(near) and not near <= {each.address for each in survey.vips}
+    return bool(near) and not near <= {*survey.cluster.other_vips, *(each.address for each in survey.vips)}
 
 
 def _group_by_routes(

@@ -118,7 +118,9 @@ def _list_causes(survey: Survey, node: str, failing: Sequence[str]) -> Iterator[
     yield "it has no routes to the pods"
     yield "its kube-proxy has lost its rules, or cannot reach the API server"
     keys = (key for address in failing for key in cluster.services_by_vip.get(address, ()))
-    if all(cluster.services[key].has_local_policy for key in keys):
+    if cluster.other_vips.keys().isdisjoint(failing) and all(
+        cluster.services[key].has_local_policy for key in keys
+    ):
         yield "its own pods of these Services fail"
 
 

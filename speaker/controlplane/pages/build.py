@@ -90,6 +90,11 @@ def describe_dataplane(dataplane: DataPlaneState, pid: int) -> DataPlaneStatus:
     )
 
 
+def add_own_state(head: SpeakerDocument, dataplane: DataPlaneState, plan: L2Plan) -> SpeakerDocument:
+    """Add to the head of `/status` whether the speaker has joined, and why its node cannot serve."""
+    return replace(head, joined=dataplane.has_joined, cannot_serve=list_own_faults(dataplane, plan.grouped))
+
+
 class Snapshot:
     """The state from which one document is made.  `dataplane` must not change meanwhile."""
 
@@ -126,8 +131,7 @@ class Snapshot:
             routes: the plan for BGP.
         """
         decisions = routes.decisions if routes else {}
-        head = replace(head, joined=self._dataplane.has_joined, time=unix_time(), view=view)
-        head = replace(head, cannot_serve=list_own_faults(self._dataplane, self._plan.grouped))
+        head = replace(add_own_state(head, self._dataplane, self._plan), time=unix_time(), view=view)
         vips: Iterable[GroupedVip] = self._plan.grouped.vips
         if view == "own":
             head = replace(
@@ -147,8 +151,12 @@ class Snapshot:
 
     def _add_all_members(self, head: SpeakerDocument, view: str) -> SpeakerDocument:
         members = tuple(map(_describe_member, self._dataplane.member_statuses))
-        groups = tuple(map(self._describe_group, self._plan.grouped.groups)) if view == "all" else ()
-        return replace(head, members=members, groups=groups)
+        if view != "all":
+            return replace(head, members=members)
+        groups = tuple(map(self._describe_group, self._plan.grouped.groups))
+        macs = self._dataplane.members.macs if self._dataplane.members else {}
+        as_text = {name: tuple(mac.hex(":") for mac in of_member) for name, of_member in macs.items()}
+        return replace(head, members=members, groups=groups, member_macs=as_text)
 
     def _add_unreachable_members(self, head: SpeakerDocument, speakers: AbstractSet[str]) -> SpeakerDocument:
         """Add this speaker as a member, and the speakers that it does not reach."""
@@ -239,12 +247,13 @@ class Snapshot:
         weights = next(filter(None, map(self._find_weights, vip.services)), ())
         if view not in ("all", "own"):
             return replace(report, candidates=tuple(candidates), shares=find_shares(weights))
-        if weights and state.owner == self._node:  # only the owner's shares count
+        # The owner's shares count.  The view `all` also has its own, for owners that are not asked.
+        is_owner = state.owner == self._node
+        if weights and (is_owner or view == "all"):
             # To keep the view short, list the few nodes without a share instead of all shares, if possible.
             without = self._find_nodes_without_share(candidates.tiers, weights)
-            report = replace(
-                report, shares_without=without, shares=find_shares(weights) if without is None else {}
-            )
+            is_listed = without is None and (is_owner or len(weights) <= MAX_UNUSUAL)
+            report = replace(report, shares_without=without, shares=find_shares(weights) if is_listed else {})
         rule = CandidateRule(vip.group, vip.hashed, candidates.placed_on, vip.only_on, vip.not_on)
         return replace(report, rule=rule) if view == "all" else report
 

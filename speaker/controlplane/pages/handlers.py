@@ -17,6 +17,7 @@ from copy import copy
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
 from crier import __version__
 from crier.election.reasons import ServedByNode
@@ -42,6 +43,7 @@ from speaker.controlplane.pages import build as http_documents
 from speaker.controlplane.pages import host
 from speaker.controlplane.pages.build import Snapshot
 from speaker.controlplane.pages.ping_requests import PingRequests
+from speaker.controlplane.pages.profile import Profile
 from speaker.controlplane.pages.service_check import find_vips_to_query, request_arp_checks, try_connections
 from speaker.controlplane.planner import Planner
 
@@ -67,6 +69,9 @@ class Documents:
         self._planner, self._features, self._kube_proxy = planner, features, kube_proxy
         self._applied_versions = applied_versions
         self.pings = PingRequests(context.send)
+        self.profile = Profile(
+            context.settings, context.dataplane, lambda: (self._make_head(), planner.plan, bgp.routes)
+        )
         self._started_at = trio.current_time()
 
     def handlers(self) -> dict[str, Handler]:
@@ -92,6 +97,13 @@ class Documents:
         return Snapshot(copy(self._dataplane), self._planner.plan, self._features.find_weights)
 
     def _status(self, view: str = "", connections: dict[str, int] | None = None) -> Response:
+        head = replace(self._make_head(connections), profile=self.profile.compute())
+        return Response.long_json(
+            self._take_snapshot().status(head, view, self._watches.speaker_nodes(), self._bgp.routes)
+        )
+
+    def _make_head(self, connections: dict[str, int] | None = None) -> SpeakerDocument:
+        """Return the fields of `/status` that are not about VIPs and members."""
         uptime = round(trio.current_time() - self._started_at, 3)
         of_bgp = (Mistake(each.text, each.kind, each.name) for each in self._bgp.faults)
         mistakes = [*self._planner.config.mistakes, *of_bgp][:MAX_MISTAKES]
@@ -119,10 +131,7 @@ class Documents:
                 pod_failover=self._settings.pod_failover,
             ),
         )
-        head = self._features.add_status(head)
-        return Response.long_json(
-            self._take_snapshot().status(head, view, self._watches.speaker_nodes(), self._bgp.routes)
-        )
+        return self._features.add_status(head)
 
     async def _status_with_query(self, query: Mapping[str, str]) -> Response:
         """Return a view of `/status`.  With `lan`, first send ARP requests for VIPs, and see who replies.

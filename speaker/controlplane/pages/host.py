@@ -19,6 +19,7 @@ import trio
 from msgspec.structs import replace
 
 from crier.inspect.kernel_routes import read_routes
+from crier.inspect.profiles import RING_NEIGHBORS
 from crier.inspect.speaker_documents import (
     HostDocument,
     KernelRoute,
@@ -57,9 +58,7 @@ NEIGHBOR_READ_TIMEOUT: Final = 0.5
 CONNECT_TIMEOUT: Final = 1.2
 MAX_INTERFACES: Final = 512
 MAX_PEERS_FOR_FULL_CHECK: Final = 16
-"""If there are more other speakers, only some are checked."""
-RING_NEIGHBORS: Final = 3
-"""Number of speakers before and after this speaker, in the order of names, that are checked then."""
+"""If there are more other speakers, only the `RING_NEIGHBORS` are checked."""
 MAX_UNREACHABLE: Final = 4
 """Limit for further speakers to check: those that gossip lists as alive, but cannot reach."""
 _SIOCGIFFLAGS: Final = 0x8913
@@ -152,7 +151,7 @@ async def document(
         has_gateway=gateways,
         bridges=tuple(name for name in bridges[:MAX_INTERFACES] if name.isprintable()),
         realtime_refused=settings.realtime and not is_realtime(os.getppid()),  # the parent is the data plane
-        kernel=read_numbers({name: _SYS / name.replace(".", "/") for name in NODE_SYSCTLS}),
+        kernel=read_node_sysctls(),
         rp_filter_drops=drops,
         time=unix_time(),  # last: `crier` compares it with its own clock when the response arrives
     )
@@ -268,8 +267,16 @@ def sysctls(root: Path = _CONF) -> dict[str, dict[str, int]]:
     by_interface: dict[str, dict[str, int]] = {}
     with suppress(OSError):
         for path in sorted(root.iterdir())[:MAX_INTERFACES]:
-            by_interface[path.name] = read_numbers({name: path / name for name in SYSCTLS})
+            by_interface[path.name] = read_link_sysctls(path.name, root)
     return by_interface
+
+
+def read_link_sysctls(interface: str, root: Path = _CONF) -> dict[str, int]:
+    return read_numbers({name: root / interface / name for name in SYSCTLS})
+
+
+def read_node_sysctls() -> dict[str, int]:
+    return read_numbers({name: _SYS / name.replace(".", "/") for name in NODE_SYSCTLS})
 
 
 def read_numbers(files: Mapping[str, Path]) -> dict[str, int]:

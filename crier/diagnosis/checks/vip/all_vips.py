@@ -43,7 +43,7 @@ def judge_vips(
     """Yield the row and the health of each VIP, by address.  `changing`: the Services that start or move."""
     cluster = cluster.read_part
     announcing, slices = _announcing_nodes(cluster.l2_statuses), group_by_service(cluster.slices)
-    has_slices = bool(cluster.slices)
+    has_slices = cluster.knows_slices
     # An obstacle is the speakers' reason why no node may announce a Service.  Its real cause can be a pool,
     # advertisement or peer that Crier refuses as invalid (`refused`).
     obstacles = read_obstacles(cluster)

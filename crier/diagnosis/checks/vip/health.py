@@ -160,6 +160,8 @@ def _judge_without_confirmation(observed: Observations, responder: str, owner: s
     if isolated := sorted(node for node, report in observed.reports.items() if report.is_isolated):
         why = f"on its LAN, no other node answers {short_list(isolated)} (isolated ports?)"
         return VipHealth("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
+    if observed.has_unasked_testers:
+        return VipHealth("ok", note, evidence=f"{responder} answers; no other node reports a missing reply")
     # Only another candidate with a working interface on the VIP's LAN can run a self-check.
     off_lan = {node for node, report in observed.reports.items() if not report.has_interface}
     without_test = {responder, owner, *off_lan}

@@ -53,7 +53,7 @@ def judge_node_entry(
         text = f"{node} is not ready, and no other node can take over its own address"
         return unhealthy("unanswered", symptom_finding(text, inspect_node, Symptom.NO_ARP_REPLY, node))
     # Without the EndpointSlices, nothing is known about the pods.
-    if cluster.slices:
+    if cluster.knows_slices:
         for key in services:
             if fault := _find_missing_pod(cluster, cluster.services[key], slices.get(key, ()), node):
                 # This would also keep the speakers from announcing a normal VIP.

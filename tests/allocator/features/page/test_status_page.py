@@ -383,7 +383,7 @@ async def test_an_api_server_that_hangs_delays_the_page_only_for_some_seconds(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     page = StatusPage(Api.__new__(Api), "metallb-system", "1")
-    monkeypatch.setattr(page, "_read_cluster", trio.sleep_forever)
+    monkeypatch.setattr(page, "_read_cluster", lambda _: trio.Event().wait())
     began = trio.current_time()
     answer = await page.show()
     assert trio.current_time() - began < REQUEST_TIMEOUT  # after which the HTTP server gives up
@@ -394,7 +394,7 @@ async def test_an_api_server_that_hangs_delays_the_page_only_for_some_seconds(
 async def test_the_page_waits_as_long_as_speakers_answer(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
-    async def read_many() -> ClusterState:
+    async def read_many(_: object) -> ClusterState:
         for _ in range(20):
             await trio.sleep(1.0)
             page._pods.on_progress()  # a speaker has answered, which restarts the timeout
@@ -420,7 +420,7 @@ async def test_a_dead_node_does_not_slow_the_page(monkeypatch, autojump_clock) -
         with suppress(Unreachable):
             await page._pods.fetch(pod, "/status", dict)
 
-    async def read_cluster():
+    async def read_cluster(_):
         async with trio.open_nursery() as nursery:
             for speaker in state.speakers:
                 nursery.start_soon(fetch, speaker.pod)
