@@ -233,6 +233,7 @@ class ControlPlane:
             await nursery.start(self.watches.run, self._api, listeners)
             # The line above returns when all objects that a plan needs have been read.
             nursery.start_soon(self._plan_and_send)
+            nursery.start_soon(self.documents.profile.run, self._link.send)
             with trio.move_on_after(HTTPS_DELAY):
                 await self._has_joined.wait()
                 await trio.sleep(HANDOVER_TIME)

@@ -38,6 +38,7 @@ from speaker.ipc.messages import (
     Members,
     MemberStatus,
     PublishBid,
+    PublishProfile,
     Seeds,
     Successors,
     VipStatuses,
@@ -244,7 +245,14 @@ class FakeDataPlane:
                 if isinstance(message, DesiredStateChanges):
                     message = self._apply(message)
                 assert isinstance(
-                    message, DesiredState | Seeds | KubeProxyState | Successors | PublishBid | ConnectionRules
+                    message,
+                    DesiredState
+                    | Seeds
+                    | KubeProxyState
+                    | Successors
+                    | PublishBid
+                    | PublishProfile
+                    | ConnectionRules,
                 )
                 if isinstance(message, DesiredState):
                     self._received = message
