@@ -128,7 +128,7 @@ def _find_by_vips(
             known = reports.get(vip.address)
             if known is None or known.owner != vip.owner or _has_fault(vip):
                 doubted.add(vip.address)
-                yield vip.owner or ""
+                yield from (vip.owner or "", *vip.answered_by)
     if len(doubted) > len(usual):  # they lead to nearly all nodes, and it takes long to order the candidates
         yield from usual
         return

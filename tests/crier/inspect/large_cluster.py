@@ -92,6 +92,7 @@ class Node:
     kernel: dict = field(default_factory=dict)
     links: tuple = ("eth0",)
     gateways: tuple = (ROUTER,)
+    kube_proxy: str = "iptables"
     rp_filter_drops: int = 0
     is_realtime: bool = True
     is_dead: bool = False
@@ -250,7 +251,7 @@ class LargeCluster:
                 for name in node.links
             ),
             dict.fromkeys(("all", *node.links), node.sysctls),
-            kube_proxy="iptables",
+            kube_proxy=node.kube_proxy,
             gossip=tuple(self._test_port(node, self.nodes[each.name]) for each in tested),
             routes=(KernelRoute(SUBNET, "eth0"), *routes),
             realtime_refused=not node.is_realtime,

@@ -136,6 +136,14 @@ def second_responder(_, node, address):
 
 
 @fault
+def kernel_replies_for_a_vip(cluster, node, address):
+    node.kube_proxy = "ipvs"
+    replies = {"anomaly": "answered_twice", "answered_by": (cluster.owners[address], node.name)}
+    cluster.nodes[cluster.witnesses[address][3]].vips[address] = replies
+    return "mode ipvs without strictARP"
+
+
+@fault
 def clients_fail(cluster, _, address):
     cluster.nodes[cluster.owners[address]].change(clients=(PortClients(address, "TCP", 80, FAILING, 9, 9),))
     return "0 of 9 attempts"
