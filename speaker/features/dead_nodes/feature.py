@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import random
 import socket
 from collections.abc import Iterator, Mapping
@@ -110,23 +109,18 @@ class DeadNodeAvoidance(Feature):
             await self._kernel.remove_leftovers()
             while True:
                 await self._update_due.wait(self._find_next_update())
-                started_at, had_work = trio.current_time(), self._has_work
+                started_at, had_table = trio.current_time(), self._kernel.has_table
                 has_new_node = await self._review_nodes()
                 lacks_config = bool(self._plan.ports) and self._kube_proxy.config is None
                 await (self._read_config_and_plan() if has_new_node or lacks_config else self._update_plan())
                 await self._update_kernel()
-                if had_work and not self._has_work:
-                    gc.collect()  # empties Python's free lists, which hold on to the pages of plan and rules
-                    heap.release_free_pages()
+                if had_table and not self._kernel.has_table:
+                    heap.release_free_pages()  # those of the plan and the rules
                 await sleep_as_long_as_worked(started_at)
         finally:
             self._context.cluster.follow_all_services(is_needed=False)
             with trio.CancelScope(shield=True):
                 await self._kernel.close()
-
-    @property
-    def _has_work(self) -> bool:
-        return self._kernel.has_table or bool(self._plan.detours)
 
     def _find_next_update(self) -> float:
         """Return the time of the next update, which also renews the table's lease, and repairs it."""
