@@ -202,24 +202,11 @@ def run(*command: str, cwd: Path | None = None) -> str:
 
 def debian(root: Path, arch: str, cache: Path) -> None:
     """Unpack the Debian packages, and write their control files to where image scanners read them."""
-    for name in ("lists", "archives"):
-        (cache / name / "partial").mkdir(parents=True, exist_ok=True)
-    # apt gets lists of its own, so the machine's release and architecture do not matter.
-    script = str(CHECKOUT / "hack" / "debian-mirror.sh")
-    mirror, security = run("bash", script).strip(), run("bash", script, "security").strip()
-    sources = f"deb {mirror} {SUITE} main\ndeb {security} {SUITE}-security main\n"
-    (cache / "sources.list").write_text(sources, encoding="utf-8")
-    settings = {
-        "APT::Architecture": arch, "APT::Architectures": arch, "APT::Sandbox::User": "root",
-        "Dir::Etc::SourceList": cache / "sources.list", "Dir::Etc::SourceParts": "/dev/null",
-        "Dir::State::lists": cache / "lists", "Dir::State::status": "/dev/null", "Dir::Cache": cache,
-        "Acquire::Languages": "none",
-    }  # fmt: skip
-    apt = ["apt-get", "-q", *(f"-o{name}={value}" for name, value in settings.items())]
-    run(*apt, "update", "--error-on=any")  # without the list of security fixes, apt would take older versions
+    apt = ["bash", str(CHECKOUT / "hack" / "debian-apt.sh"), str(cache), arch]
+    run(*apt, "update", SUITE, f"{SUITE}-security")
     for outdated in cache.glob("*.deb"):
         outdated.unlink()
-    run(*apt, "download", *DEBIAN, cwd=cache)
+    run(*apt, "apt-get", "download", *DEBIAN, cwd=cache)
     status = root / "var/lib/dpkg/status.d"
     status.mkdir(parents=True)
     for name in ("usr/bin", "usr/lib", "usr/sbin", "usr/lib64"):

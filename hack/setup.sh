@@ -221,17 +221,14 @@ download() {
 }
 
 # Unpacks the kubectl of Debian 13 into the virtual environment. That of Debian 12 cannot render the manifests.
-# apt gets lists of its own for that, so the machine's sources stay as they are.
 download_kubectl() (
     is_installed apt-get || exit 1
     echo "setup: kubectl of Debian 13 into $VENV"
     scratch=$(mktemp -d)
     trap 'rm -rf "$scratch"' EXIT
-    mkdir -p "$scratch/lists/partial"
-    echo "deb $(hack/debian-mirror.sh) trixie main" >"$scratch/sources.list"
-    apt=(apt-get -qq -o "Dir::Etc::SourceList=$scratch/sources.list" -o Dir::Etc::SourceParts=/dev/null
-        -o "Dir::State::Lists=$scratch/lists" -o "Dir::Cache=$scratch" -o APT::Sandbox::User=root -o Acquire::Languages=none)
-    (cd "$scratch" && "${apt[@]}" update && "${apt[@]}" download kubectl && dpkg-deb --extract kubectl_*.deb unpacked) &&
+    apt=("$PWD/hack/debian-apt.sh" "$scratch" "$(dpkg --print-architecture)")
+    (cd "$scratch" && "${apt[@]}" update trixie && "${apt[@]}" apt-get download kubectl &&
+        dpkg-deb --extract kubectl_*.deb unpacked) >/dev/null &&
         cp "$scratch/unpacked/usr/bin/kubectl" $VENV/bin/
 )
 

@@ -1,7 +1,4 @@
-"""Downloads kernels from this machine's mirror of Debian, and keeps them in the user's cache.
-
-apt gets lists of its own for that, so the machine's sources stay as they are.
-"""
+"""Downloads kernels from this machine's mirror of Debian, and keeps them in the user's cache."""
 
 from __future__ import annotations
 
@@ -41,6 +38,7 @@ SHARED_ROOT_MODULES: Final = {"modules": ("virtio_pci", "9pnet_virtio", "9p", "o
 LIST_LIFETIME: Final = 86400
 """Seconds after which apt looks for newer kernels."""
 _USER_MODE: Final = "user-mode-linux"
+_APT: Final = Path(__file__).parents[3] / "hack" / "debian-apt.sh"
 
 
 class Kernel(NamedTuple):
@@ -125,31 +123,13 @@ class _Mirror:
         self.directory = cache_directory("kernels") / architecture
         self._apt = self.directory / "apt"
 
-    def _run_apt(self, program: str, *arguments: str, cwd: Path | None = None) -> str:
-        settings = {
-            "APT::Architecture": self.architecture,
-            "APT::Architectures": self.architecture,
-            "APT::Sandbox::User": "root",
-            "Acquire::Languages": "none",
-            "Acquire::Retries": "3",
-            "Acquire::IndexTargets::deb::DEP-11::DefaultEnabled": "false",
-            "Dir::Etc::SourceList": self._apt / "sources.list",
-            "Dir::Etc::SourceParts": "/dev/null",
-            "Dir::State::Lists": self._apt / "lists",
-            "Dir::State::Status": "/dev/null",
-            "Dir::Cache": self._apt,
-            "Dir::Cache::pkgcache": "pkgcache.bin",  # containers turn it off; then each call parses all lists
-        }
-        return _run(program, *(f"-o{name}={value}" for name, value in settings.items()), *arguments, cwd=cwd)
+    def _run_apt(self, *command: str, cwd: Path | None = None) -> str:
+        return _run(str(_APT), str(self._apt), self.architecture, *command, cwd=cwd)
 
     def _list_packages(self) -> list[str]:
         names = self._apt / "names"
         if not names.exists() or time.time() - names.stat().st_mtime > LIST_LIFETIME:
-            for folder in ("lists", "archives"):
-                (self._apt / folder / "partial").mkdir(parents=True, exist_ok=True)
-            address = _find_mirror()
-            (self._apt / "sources.list").write_text("".join(f"deb {address} {at} main\n" for at in SUITES))
-            self._run_apt("apt-get", "update", "--error-on=any")
+            self._run_apt("update", *SUITES)
             names.write_text(self._run_apt("apt-cache", "pkgnames", "linux-"))
         return names.read_text().split()
 
@@ -178,13 +158,6 @@ class _Mirror:
 def _name_parts(package: str) -> set[str]:
     """Return the two packages in which a newer kernel has its binary and its modules."""
     return {package.replace("-image-", part) for part in ("-binary-", "-modules-")}
-
-
-def _find_mirror() -> str:
-    asked = ("apt-get", "indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian")
-    if not (addresses := _run(*asked).split()):
-        raise LabError("apt knows no mirror of Debian: run `apt-get update` on Debian")
-    return addresses[0]
 
 
 def _run(*command: str, cwd: Path | None = None) -> str:
