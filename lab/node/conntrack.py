@@ -11,6 +11,8 @@ from collections.abc import Set as AbstractSet
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TypeAlias
 
+from crier.net import conntrack
+
 IPAddress: TypeAlias = IPv4Address | IPv6Address
 Endpoint: TypeAlias = tuple[IPAddress, int]
 """An address and a UDP port."""
@@ -21,26 +23,15 @@ def delete_udp_flows(allowed: Mapping[Endpoint, AbstractSet[Endpoint]]) -> int:
 
     `allowed`: the backends of each VIP and port.  Return the number of deleted flows.
     """
-    # imported here, because the import is slow and most processes never need it
-    from pyroute2 import NFCTSocket
-    from pyroute2.netlink.exceptions import NetlinkError
-    from pyroute2.netlink.nfnetlink.nfctsocket import NFCTAttrTuple
-
-    count = 0
-    for family in {socket.AF_INET if vip.version == 4 else socket.AF_INET6 for vip, _ in allowed}:
-        only_udp = NFCTAttrTuple(family, proto=socket.IPPROTO_UDP)  # kernels before 5.8 return all flows
-        with NFCTSocket(nfgen_family=family) as conntrack:
-            for entry in list(conntrack.dump(tuple_orig=only_udp)):
-                original = NFCTAttrTuple.from_netlink(family, entry.get_attr("CTA_TUPLE_ORIG"))
-                reply = NFCTAttrTuple.from_netlink(family, entry.get_attr("CTA_TUPLE_REPLY"))
-                if original.proto != socket.IPPROTO_UDP:
-                    continue
-                backends = allowed.get((ip_address(original.daddr), original.dport))
-                if backends is None or (ip_address(reply.saddr), reply.sport) in backends:
-                    continue
-                try:
-                    conntrack.entry("del", tuple_orig=original)
-                    count += 1
-                except NetlinkError:
-                    pass
-    return count
+    stale = []
+    vips = {vip.packed for vip, _ in allowed}
+    only_udp = conntrack.select_protocol(socket.IPPROTO_UDP)  # kernels before 5.8 return all flows
+    for entry in conntrack.find_entries(only_udp, conntrack.peek_original_destination, vips):
+        original, reply = entry.original, entry.reply
+        backends = allowed.get((ip_address(original.destination), original.destination_port))
+        if original.protocol != socket.IPPROTO_UDP or backends is None:
+            continue
+        if (ip_address(reply.source), reply.source_port) not in backends:
+            stale.append(entry)
+    conntrack.delete_entries(stale)
+    return len(stale)
