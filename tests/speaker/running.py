@@ -46,6 +46,8 @@ class DataPlane:
             ),
             "CRIER_EXCLUDE_L2_FILE": str(directory / "absent"),
             "CRIER_ML_CONFIG_FILE": str(directory / "absent"),
+            # The simulated control plane never attaches the BPF program, whose verification is costly.
+            "CRIER_KEEP_CONNECTIONS": "false",
             **environ,
         }
         if gossip:
