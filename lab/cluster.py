@@ -56,7 +56,8 @@ HOST_SETTINGS: Final = Path("/etc/metallb")
 lab's speakers must not read them."""
 START_TIMEOUT: Final = 60.0
 STATUS_TIMEOUT: Final = 1.0
-READY_INTERVAL: Final = 0.2
+READY_INTERVAL: Final = 0.5
+"""Seconds between two checks of `Cluster.ready`.  Each takes CPU time from the programs that it waits for."""
 MAX_STATUS: Final = 4 * 1024 * 1024
 STOP_TIMEOUT: Final = 15.0
 CONTROLLER_FLAGS: Final = ("--leader-elect", "--webhook-mode=disabled")
@@ -615,7 +616,7 @@ class Cluster:
         while not await trio.to_thread.run_sync(condition):
             if time.monotonic() > deadline:
                 raise LabError(f"waited {START_TIMEOUT:g} s for {what}")
-            await trio.sleep(0.05)
+            await trio.sleep(0.1)
 
 
 def our_programs() -> Programs:

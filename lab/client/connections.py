@@ -31,7 +31,10 @@ COUNT: Final = 100
 SEND_INTERVAL: Final = 0.05
 """Seconds between two messages on a connection, by default."""
 GROUPS: Final = 10
-"""Number of groups of connections.  The groups send one after another, to avoid bursts."""
+"""Number of groups of connections.  The groups send one after another, to avoid bursts.
+
+With fewer connections than `COUNT`, there are fewer groups, because each wakeup costs CPU time.
+"""
 CONNECT_DEADLINE: Final = 1.0
 MAX_LIFETIMES: Final = 1000
 PORTS: Final = cycle(range(10_000, 32_768))
@@ -128,6 +131,7 @@ class Connections:
             address: [Connection(address, port) for _ in range(count)] for address, port in targets
         }
         self._all = [connection for group in self._by_address.values() for connection in group]
+        self._groups = min(GROUPS, math.ceil(GROUPS * count / COUNT))
 
     def run(self, interval: float) -> None:
         """Send data and run commands until the standard input ends.
@@ -136,13 +140,13 @@ class Connections:
         """
         commands = Commands(self)
         due = time.monotonic()
-        for group in cycle([self._all[number::GROUPS] for number in range(GROUPS)]):
+        for group in cycle([self._all[number :: self._groups] for number in range(self._groups)]):
             while select.select([sys.stdin], [], [], max(0.0, due - time.monotonic()))[0]:
                 if not commands.run(time.monotonic()):
                     return
             for connection in group:
                 connection.send(time.monotonic())
-            due = max(due + interval / GROUPS, time.monotonic())
+            due = max(due + interval / self._groups, time.monotonic())
 
     def do_missing(self, _: float) -> int:
         """Return the number of connections that are not open."""

@@ -246,10 +246,10 @@ class Observer:
 
     async def run(self) -> None:
         while True:
-            await self._take_snapshot()
+            await self.take_snapshot()
             await trio.sleep(INTERVAL if len(self._cluster.lan.nodes) <= 5 else INTERVAL * 2)
 
-    async def _take_snapshot(self) -> None:
+    async def take_snapshot(self) -> Snapshot:
         begun_at = time.monotonic()
         speakers: dict[str, SpeakerStatus | None] = dict.fromkeys(self._cluster.lan.nodes)
 
@@ -267,6 +267,7 @@ class Observer:
         self.latest = Snapshot(begun_at, speakers, states, segments, routed, connections)
         self._fresh.set()
         self._fresh = trio.Event()
+        return self.latest
 
     async def after(self, moment: float) -> Snapshot:
         """Wait for the first snapshot that was started after `moment`, and return it."""

@@ -16,7 +16,7 @@ from scapy.utils import rdpcap
 from lab.client.prober import MeasuringDelays, ProbedVip, Prober, VipRecord
 from lab.client.queries import PROBE_DEADLINE
 from lab.cluster import Cluster, ClusterSettings
-from lab.demo.observe import Observer
+from lab.demo.observe import INTERVAL, Observer, Snapshot
 from lab.demo.scenarios import ScenarioRunner
 from lab.host import run_directory
 from lab.host.process import LabProcess
@@ -63,6 +63,14 @@ class Capture:
         return list(rdpcap(str(self.file)))
 
 
+class _LazyObserver(Observer):
+    """Takes snapshots only while a test waits for one."""
+
+    async def after(self, moment: float) -> Snapshot:
+        await trio.sleep(max(0.0, moment + INTERVAL - time.monotonic()))
+        return await self.take_snapshot()
+
+
 @contextmanager
 def _cluster(settings: ClusterSettings) -> Iterator[Cluster]:
     cluster = Cluster(run_directory.create(), settings)
@@ -82,8 +90,7 @@ async def _start(cluster: Cluster, quiet: bool) -> Prober:
 @asynccontextmanager
 async def _steady(cluster: Cluster, prober: Prober) -> AsyncIterator[Lab]:
     async with trio.open_nursery() as nursery:
-        observer = Observer(cluster, prober, prober.vips, time.monotonic())
-        nursery.start_soon(observer.run)
+        observer = _LazyObserver(cluster, prober, prober.vips, time.monotonic())
         director = ScenarioRunner(
             cluster, prober, observer, rng=random.Random(1), started_at=time.monotonic(),
             say=lambda _: None, nursery=nursery,
