@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 from ipaddress import ip_address
 from itertools import count
 from typing import Final, NamedTuple
@@ -125,7 +126,7 @@ class Search:
         self._undo = ExitStack()
         servers = list(self._wiring.start_servers())
         self._wait("the servers", lambda: all(each.has_logged(SERVING) for each in servers))
-        self._wait("the speakers", lambda: all(map(self._stage.is_ready, cluster.lan.nodes)))
+        trio.run(partial(cluster.ready, has_persistence=None))
 
     def examine(self, topology: Topology) -> Result:
         """Test one topology, and leave the cluster ready for the next."""

@@ -14,13 +14,13 @@ import shutil
 import signal
 import time
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trio
 
-from lab.cluster import ClusterSettings, fetch_page
+from lab.cluster import Cluster, ClusterSettings, fetch_page
 from lab.host.process import LabProcess, descendants
 from lab.kube import KubePrograms
 from lab.node.pods import Workloads
@@ -30,7 +30,7 @@ from tests.e2e.image.runc import RuncWorkloads, download_profile, remove_cgroups
 from tests.e2e.migration.stage import Stage, open_stage
 from tests.manifests.metrics import ALERTS, CONTROLLER, SPEAKER, expressions, promtool
 from tests.manifests.render import kustomize
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.waiting import PATIENCE, eventually, until
 
 pytestmark = pytest.mark.system
 
@@ -125,23 +125,14 @@ async def settled_pages(stage: Stage, owner: str) -> dict[str, str]:
     return pages
 
 
-async def until_joined(stage: Stage, node: str) -> None:
-    """Wait until the speaker reports both nodes as reachable."""
-    async for attempt in eventually():
-        with attempt:
-            status: dict[str, Any] = await stage.cluster.status(node) or {"members": ()}
-            assert sorted(member["name"] for member in status["members"]) == ["node-1", "node-2"]
-
-
-async def until_keeping(stage: Stage) -> None:
-    """Wait until each speaker has loaded, attached and tested its BPF program with the rights of its pod."""
-    async for attempt in eventually():
-        with attempt:
-            for node in stage.cluster.lan.nodes:
-                status = await stage.cluster.status(node)
-                assert status is not None
-                assert (status["keeping"]["enabled"], status["keeping"]["problem"]) == (True, "")
-                assert list(stage.cluster.host_files(node).state.iterdir()), "the state file is on the node"
+async def check_persistence(cluster: Cluster) -> None:
+    """Check that each speaker loads, attaches and tests its BPF program with the rights of its pod."""
+    await cluster.ready()
+    for node in cluster.lan.nodes:
+        status = await until(partial(cluster.status, node))
+        assert status is not None
+        assert status["keeping"]["enabled"]
+        assert list(cluster.host_files(node).state.iterdir()), "the state file is on the node"
 
 
 async def stop_speaker(stage: Stage, owners: dict[str, str]) -> None:
@@ -178,9 +169,8 @@ async def test_the_base_manifests_run(image: Path, kube_programs: KubePrograms, 
         check_controller(stage.cluster.processes.all["controller"])
         for node in stage.cluster.lan.nodes:
             check_speaker(stage.cluster.speaker(node))
-            await until_joined(stage, node)
         await until_statuses_are_written(stage, owners)
-        await until_keeping(stage)
+        await check_persistence(stage.cluster)
         pages = await settled_pages(stage, next(iter(owners.values())))
         check_page(pages["controller"], CONTROLLER)  # MetalLB's metrics, as {name: (type, labels)}
         check_page(pages[next(iter(owners.values()))], SPEAKER)
@@ -227,7 +217,7 @@ async def test_the_pods_work_under_a_runtimes_seccomp_profile(
                 assert int(status["CapBnd"], 16) == capabilities
                 assert int(status["CapEff"], 16) & ~capabilities == 0
                 assert status["Uid"].split() == [user] * 4
-            await until_keeping(stage)
+            await check_persistence(stage.cluster)
             await stop_speaker(stage, owners)
     finally:
         remove_cgroups(run)
