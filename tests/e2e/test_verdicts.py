@@ -27,27 +27,31 @@ def test_a_plugin_that_drops_the_replies_is_named():
     assert "defaultLBServiceIPAM=none" in result.conclusions[1]
 
 
-def test_a_storage_lan_is_named_and_its_exemption_ends_the_fault():
-    """LAN 2 (10.52.0.0/24) has no router.  To an exempt LAN, pods do not send from the VIP on LAN 1."""
-    broken = Topology(platform=Platform(), lans=2, pod_lan=2, workload="calls-and-dead-ends")
-    with open_search(broken.platform) as search:
+class TestTheDefaultPlatform:
+    @pytest.fixture(scope="class")
+    @classmethod
+    def search(cls):
+        with open_search(Platform()) as opened:
+            yield opened
+
+    def test_a_storage_lan_is_named_and_its_exemption_ends_the_fault(self, search):
+        """LAN 2 (10.52.0.0/24) has no router.  To an exempt LAN, pods do not send from the VIP on LAN 1."""
+        broken = Topology(platform=Platform(), lans=2, pod_lan=2, workload="calls-and-dead-ends")
         before, after = search.examine(broken), search.examine(replace(broken, exempt_lans=(2,)))
-    assert before.false_verdicts == after.false_verdicts == []
-    assert "to 10.52.0.0/24 get no reply" in before.conclusions[1]
-    assert "egress" not in after.conclusions[1]
+        assert before.false_verdicts == after.false_verdicts == []
+        assert "to 10.52.0.0/24 get no reply" in before.conclusions[1]
+        assert "egress" not in after.conclusions[1]
 
-
-def test_replies_to_clients_prove_that_udp_works_and_a_pool_in_no_subnet_is_named():
-    udp = Topology(platform=Platform(), workload="no-pods", protocols=("UDP",), families=("IPv4", "IPv6"))
-    off_subnet = Topology(platform=Platform(), workload="no-pods", pool="off-subnet")  # in 10.99.0.0/24
-    with open_search(udp.platform) as search:
-        proven, broken = search.examine(udp), search.examine(off_subnet)
-    assert proven.false_verdicts == broken.false_verdicts == []
-    assert proven.conclusions[0] == (
-        "It works: clients got replies in the last minute. "
-        "Not tested without --reach-application: whether its UDP ports are open now."
-    )
-    assert broken.conclusions[0].startswith("It does not work: 10.99.0.")
+    def test_replies_to_clients_prove_that_udp_works_and_a_pool_in_no_subnet_is_named(self, search):
+        idle = Topology(platform=Platform(), workload="no-pods")
+        proven = search.examine(replace(idle, protocols=("UDP",), families=("IPv4", "IPv6")))
+        broken = search.examine(replace(idle, pool="off-subnet"))  # in 10.99.0.0/24
+        assert proven.false_verdicts == broken.false_verdicts == []
+        assert proven.conclusions[0] == (
+            "It works: clients got replies in the last minute. "
+            "Not tested without --reach-application: whether its UDP ports are open now."
+        )
+        assert broken.conclusions[0].startswith("It does not work: 10.99.0.")
 
 
 def test_one_port_of_many_is_named_if_it_is_dead_or_filtered():

@@ -15,6 +15,7 @@ from functools import partial
 import pytest
 import yaml
 
+from lab.kube import start_kube
 from lab.kube.install import SYSTEM
 from tests.docs.blocks import CHECKOUT, find_block
 from tests.e2e.installers.site import (
@@ -25,8 +26,10 @@ from tests.e2e.installers.site import (
     PEER,
     POOLS,
     ROLES,
+    SERVICES,
     WEBHOOKS,
     WORKLOADS,
+    Site,
 )
 from tests.e2e.installers.tools import (
     KEEP_FRR_K8S,
@@ -39,6 +42,7 @@ from tests.e2e.installers.tools import (
     Metallb,
     chart_values,
 )
+from tests.tools.shared_api import delete_all
 
 CHART = "dist/manifests/chart"
 CONFIGURATION = {
@@ -106,57 +110,74 @@ def test_the_configuration_follows_the_values_and_the_crds_stay(site, tool):
     assert site.list(POOLS)
 
 
-def test_an_upgrade_deletes_a_pool_in_use_only_after_a_confirmation(site, tool):
-    tool.helm(f"install metallb {CHART}", POOL)
-    site.serve("web")
-    tool.helm(f"upgrade metallb {CHART}", {"ipAddressPools": {"renamed": POOL["ipAddressPools"]["lan"]}})
-    tool.apply()
-    without_values = f"upgrade metallb {CHART} --set speaker.logLevel=debug"
-    refusal = site.refusal_of(lambda: tool.helm(without_values))
-    assert "take the addresses of default/web" in refusal
-    assert site.list(POOLS)
-    tool.helm(f"{without_values} {re.findall('--set .deletePoolsInUse.*', refusal)[0]}")
-    assert not site.list(POOLS)
+class TestUpgradesOfTheConfiguration:
+    """These tests share an API server, on which only the CRDs and the namespace stay."""
 
+    @pytest.fixture(scope="class")
+    @classmethod
+    def kube(cls, kube_programs):
+        with start_kube(kube_programs) as started:
+            yield started
 
-def test_an_upgrade_renames_a_pool_only_with_its_advertisement(site, tool):
-    def values(name, advertised):
-        pools = {name: POOL["ipAddressPools"]["lan"]}
-        return {"ipAddressPools": pools, "l2Advertisements": {"lan": {"ipAddressPools": [advertised]}}}
+    @pytest.fixture
+    def site(self, kube, helm_program, tmp_path):
+        site = Site(kube, tmp_path)
+        yield site
+        delete_all(kube, SERVICES)
+        site.run(f"helm uninstall metallb --namespace {SYSTEM}")
+        delete_all(kube, POOLS)  # one has the resource policy `keep`
 
-    upgrade = f"upgrade metallb {CHART}"
-    tool.helm(f"install metallb {CHART}", values("lan", "lan"))
-    refusal = site.refusal_of(partial(tool.helm, upgrade, values("office", "lan")))
-    assert "l2Advertisements.lan: it names the pool lan, which this upgrade would delete" in refusal
-    tool.helm(upgrade, values("office", "office"))
-    assert site.metadata("uid", POOLS).keys() == {"office"}
+    def test_an_upgrade_deletes_a_pool_in_use_only_after_a_confirmation(self, site, tool):
+        tool.helm(f"install metallb {CHART}", POOL)
+        site.serve("web")
+        tool.helm(f"upgrade metallb {CHART}", {"ipAddressPools": {"renamed": POOL["ipAddressPools"]["lan"]}})
+        tool.apply()
+        without_values = f"upgrade metallb {CHART} --set speaker.logLevel=debug"
+        refusal = site.refusal_of(lambda: tool.helm(without_values))
+        assert "take the addresses of default/web" in refusal
+        assert site.list(POOLS)
+        tool.helm(f"{without_values} {re.findall('--set .deletePoolsInUse.*', refusal)[0]}")
+        assert not site.list(POOLS)
 
+    def test_an_upgrade_renames_a_pool_only_with_its_advertisement(self, site, tool):
+        def values(name, advertised):
+            pools = {name: POOL["ipAddressPools"]["lan"]}
+            return {"ipAddressPools": pools, "l2Advertisements": {"lan": {"ipAddressPools": [advertised]}}}
 
-def test_an_upgrade_deletes_the_last_advertisement_in_use_only_after_a_confirmation(site, tool):
-    fields = {"labels": {"net": "lan"}, "annotations": {"helm.sh/resource-policy": "keep"}}
-    pools = {"ipAddressPools": {"lan": POOL["ipAddressPools"]["lan"] | fields}}
-    peers = {"bgpPeers": {"tor": {"myASN": 64500, "peerASN": 64501, "peerAddress": "192.0.2.1"}}}
-    upgrade = f"upgrade metallb {CHART} --set speaker.logLevel=debug"
+        upgrade = f"upgrade metallb {CHART}"
+        tool.helm(f"install metallb {CHART}", values("lan", "lan"))
+        refusal = site.refusal_of(partial(tool.helm, upgrade, values("office", "lan")))
+        assert "l2Advertisements.lan: it names the pool lan, which this upgrade would delete" in refusal
+        tool.helm(upgrade, values("office", "office"))
+        assert site.metadata("uid", POOLS).keys() == {"office"}
 
-    def selecting(operator):
-        expression = {"key": "net", "operator": operator, "values": ["lan"]}
-        return {"ipAddressPoolSelectors": [{"matchExpressions": [expression]}]}
+    def test_an_upgrade_deletes_the_last_advertisement_in_use_only_after_a_confirmation(self, site, tool):
+        fields = {"labels": {"net": "lan"}, "annotations": {"helm.sh/resource-policy": "keep"}}
+        pools = {"ipAddressPools": {"lan": POOL["ipAddressPools"]["lan"] | fields}}
+        peers = {"bgpPeers": {"tor": {"myASN": 64500, "peerASN": 64501, "peerAddress": "192.0.2.1"}}}
+        upgrade = f"upgrade metallb {CHART} --set speaker.logLevel=debug"
 
-    tool.helm(f"install metallb {CHART}", pools | {"l2Advertisements": {"lan": {}}})
-    site.serve("web")
-    for useless in (
-        {},
-        {"l2Advertisements": {"new": selecting("NotIn")}},
-        {"l2Advertisements": {"new": {"serviceSelectors": [{"matchLabels": {"app": "other"}}]}}},
-        {"bgpAdvertisements": {"without-peer": {}}},
-    ):
-        assert "no node announces default/web" in site.refusal_of(partial(tool.helm, upgrade, useless))
-    tool.helm(upgrade, pools | peers | {"bgpAdvertisements": {"new": selecting("In")}})
-    render = f"helm template metallb {CHART} --namespace {SYSTEM} -f values.yaml --set speaker.logLevel=debug"
-    assert site.run(f"{render} | crier check --cluster --timeout 60 -").startswith("0 of 1 Services")
-    refusal = site.refusal_of(partial(tool.helm, upgrade, pools | peers))
-    tool.helm(f"{upgrade} {re.findall('--set .deletePoolsInUse.*', refusal)[0]}")
-    assert site.list(POOLS)
+        def selecting(operator):
+            expression = {"key": "net", "operator": operator, "values": ["lan"]}
+            return {"ipAddressPoolSelectors": [{"matchExpressions": [expression]}]}
+
+        tool.helm(f"install metallb {CHART}", pools | {"l2Advertisements": {"lan": {}}})
+        site.serve("web")
+        for useless in (
+            {},
+            {"l2Advertisements": {"new": selecting("NotIn")}},
+            {"l2Advertisements": {"new": {"serviceSelectors": [{"matchLabels": {"app": "other"}}]}}},
+            {"bgpAdvertisements": {"without-peer": {}}},
+        ):
+            assert "no node announces default/web" in site.refusal_of(partial(tool.helm, upgrade, useless))
+        tool.helm(upgrade, pools | peers | {"bgpAdvertisements": {"new": selecting("In")}})
+        render = (
+            f"helm template metallb {CHART} --namespace {SYSTEM} -f values.yaml --set speaker.logLevel=debug"
+        )
+        assert site.run(f"{render} | crier check --cluster --timeout 60 -").startswith("0 of 1 Services")
+        refusal = site.refusal_of(partial(tool.helm, upgrade, pools | peers))
+        tool.helm(f"{upgrade} {re.findall('--set .deletePoolsInUse.*', refusal)[0]}")
+        assert site.list(POOLS)
 
 
 def test_a_users_chart_has_a_pool_as_a_template(site, tool):
