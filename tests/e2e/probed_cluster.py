@@ -72,7 +72,8 @@ class _LazyObserver(Observer):
 
 
 @contextmanager
-def _cluster(settings: ClusterSettings) -> Iterator[Cluster]:
+def make_cluster(settings: ClusterSettings) -> Iterator[Cluster]:
+    """Yield a cluster that has not started yet, and remove it at the end."""
     cluster = Cluster(run_directory.create(), settings)
     try:
         yield cluster
@@ -80,33 +81,40 @@ def _cluster(settings: ClusterSettings) -> Iterator[Cluster]:
         remove_cluster(cluster)
 
 
-async def _start(cluster: Cluster, quiet: bool) -> Prober:
-    await cluster.start(lambda _: None)
+@asynccontextmanager
+async def probe(cluster: Cluster, *, quiet: bool = True) -> AsyncIterator[Lab]:
+    """Run a client for a `with` block, which begins when the cluster is steady.
+
+    A test that counts lost probes must not be `quiet`.  Its client then takes half of a core.
+    """
     addresses = await cluster.addresses()
     vips = tuple(ProbedVip(s, a) for s in cluster.settings.services for a in addresses[s.name])
-    return Prober(cluster.processes, cluster.lan, vips, quiet=quiet)
-
-
-@asynccontextmanager
-async def _steady(cluster: Cluster, prober: Prober) -> AsyncIterator[Lab]:
-    async with trio.open_nursery() as nursery:
-        observer = _LazyObserver(cluster, prober, prober.vips, time.monotonic())
-        director = ScenarioRunner(
-            cluster, prober, observer, rng=random.Random(1), started_at=time.monotonic(),
-            say=lambda _: None, nursery=nursery,
-        )  # fmt: skip
-        await director.steady()
-        yield Lab(cluster, prober, director)
-        nursery.cancel_scope.cancel()
+    prober = Prober(cluster.processes, cluster.lan, vips, quiet=quiet)
+    try:
+        async with trio.open_nursery() as nursery:
+            observer = _LazyObserver(cluster, prober, vips, time.monotonic())
+            director = ScenarioRunner(
+                cluster, prober, observer, rng=random.Random(1), started_at=time.monotonic(),
+                say=lambda _: None, nursery=nursery,
+            )  # fmt: skip
+            await director.steady()
+            yield Lab(cluster, prober, director)
+            nursery.cancel_scope.cancel()
+    finally:
+        for process in filter(None, (prober.process, prober.connections)):
+            process.expected = True
+            with process.popen:  # closes its pipes and waits for it
+                process.popen.kill()
 
 
 @asynccontextmanager
 async def open_lab(
     *, services: str, nodes: int = 3, pod_failover: bool = False, quiet: bool = True
 ) -> AsyncIterator[Lab]:
-    """Run a cluster, and yield it when it is steady.  A test that counts lost probes must not be `quiet`."""
-    with _cluster(ClusterSettings(nodes, parse_services(services), pod_failover=pod_failover)) as cluster:
-        async with _steady(cluster, await _start(cluster, quiet)) as lab:
+    """Run a cluster and a client, and yield them when the cluster is steady."""
+    with make_cluster(ClusterSettings(nodes, parse_services(services), pod_failover=pod_failover)) as cluster:
+        await cluster.start(lambda _: None)
+        async with probe(cluster, quiet=quiet) as lab:
             yield lab
 
 

@@ -13,10 +13,8 @@ import hashlib
 import os
 import signal
 import time
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import TypeAlias
 
 import pytest
 import trio
@@ -27,19 +25,12 @@ from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 from scapy.packet import Packet
 
-from lab.cluster import ClusterSettings
+from lab.cluster import Cluster, ClusterSettings
 from lab.demo.observe import Snapshot
 from lab.node.kubelet import SYSTEM
 from lab.services import NAMESPACE, parse_services
 from speaker.settings import DEFAULT_GOSSIP_PORT
-from tests.e2e.probed_cluster import (
-    Lab,
-    _cluster,
-    _start,
-    _steady,
-    lost_nothing,
-    until_moved,
-)
+from tests.e2e.probed_cluster import Lab, lost_nothing, make_cluster, probe, until_moved
 from tests.tools.waiting import PATIENCE, eventually, until
 
 pytestmark = pytest.mark.system
@@ -48,18 +39,18 @@ GOSSIP_PORT = 17946
 CLAIMS = "arp[14:4] = arp[24:4] or (icmp6 and dst host ff02::1 and ip6[40] = 136)"
 """Capture filter for frames that announce an address to all hosts, without the client's ARP queries."""
 
-Shared: TypeAlias = Callable[[], AbstractAsyncContextManager["Lab"]]
-
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[Shared]:
-    """A function that opens the one lab of this file.  Each test leaves it with all nodes and speakers."""
-    with _cluster(ClusterSettings(3, parse_services("web,voice,web6"), GOSSIP_PORT)) as cluster:
-        yield partial(_steady, cluster, trio.run(_start, cluster, False))  # False: probe at the full rate
+def cluster() -> Iterator[Cluster]:
+    """The one cluster of this file.  Each test leaves it with all nodes and speakers."""
+    with make_cluster(ClusterSettings(3, parse_services("web,voice,web6"), GOSSIP_PORT)) as made:
+        trio.run(made.start, lambda _: None)
+        trio.run(made.ready)
+        yield made
 
 
-async def test_gossip_is_encrypted_as_in_metallb(shared: Shared) -> None:
-    async with shared() as lab:
+async def test_gossip_is_encrypted_as_in_metallb(cluster: Cluster) -> None:
+    async with probe(cluster) as lab:
         node = lab.cluster.lan.nodes["node-1"]
         ports = f"udp port {GOSSIP_PORT} or udp port {DEFAULT_GOSSIP_PORT}"
         packets = await lab.capture(node, "gossip", ports, count=50).end()
@@ -80,8 +71,8 @@ async def test_gossip_is_encrypted_as_in_metallb(shared: Shared) -> None:
     assert kinds
 
 
-async def test_the_new_owner_announces_itself_to_all_hosts(shared: Shared) -> None:
-    async with shared() as lab:
+async def test_the_new_owner_announces_itself_to_all_hosts(cluster: Cluster) -> None:
+    async with probe(cluster) as lab:
         capture = lab.capture(lab.cluster.lan.client, "failover", CLAIMS)
         await capture.ready()
         macs = {host.name: host.mac for host in lab.cluster.lan.nodes.values()}
@@ -135,9 +126,9 @@ async def _control_plane_pids(lab: Lab) -> dict[str, int]:
 
 
 async def test_after_all_control_planes_are_killed_only_the_vips_of_a_failed_node_move(
-    shared: Shared,
+    cluster: Cluster,
 ) -> None:
-    async with shared() as lab:
+    async with probe(cluster, quiet=False) as lab:
         snapshot: Snapshot = await lab.runner.steady()
         owners = {address: vip.owners for address, vip in snapshot.vips.items()}
         at = time.monotonic()
@@ -161,8 +152,8 @@ async def test_after_all_control_planes_are_killed_only_the_vips_of_a_failed_nod
         assert all(record.probes.recovered for record in restored.values())
 
 
-async def test_a_controlplane_killed_in_quiet_times_is_not_noticed_by_the_client(shared: Shared) -> None:
-    async with shared() as lab:
+async def test_a_controlplane_killed_in_quiet_times_is_not_noticed_by_the_client(cluster: Cluster) -> None:
+    async with probe(cluster, quiet=False) as lab:
         # After an earlier test's cut, a UDP flow returns to its node only when the path to it works again.
         await lab.cluster.ready()
         before = (await lab.runner.steady()).vips
@@ -189,11 +180,12 @@ def _events(lab: Lab, reason: str) -> list[tuple[str, int]]:
 
 @pytest.mark.alone  # the speaker must be back within 4 s, or its node counts as hung
 async def test_after_sigkill_another_speaker_answers_with_the_mac_of_the_living_node(
-    shared: Shared,
+    cluster: Cluster,
 ) -> None:
-    async with shared() as lab:
+    async with probe(cluster, quiet=False) as lab:
         address, api = lab.address("web"), lab.cluster.kubelet.api
-        victim = await _owner(lab, address)
+        owners = {vip.address: await _owner(lab, vip.address) for vip in lab.prober.vips}
+        victim = owners[address]
 
         def nodes() -> list[str]:
             """Return the node in each ServiceL2Status of the Service."""
@@ -218,13 +210,20 @@ async def test_after_sigkill_another_speaker_answers_with_the_mac_of_the_living_
         assert await trio.to_thread.run_sync(nodes) == [victim]
         lab.cluster.start_speaker(victim)
         await lab.runner.steady()
+
+        # A speaker that starts again at once keeps its VIP.  The one above had to wait for the checks.
+        address, victim = min(owners.items(), key=lambda each: each[1] == victim)
+        lab.cluster.kill_speaker(victim)
+        await lab.cluster.speaker(victim).wait(PATIENCE)
+        lab.cluster.start_speaker(victim)
+        await lab.runner.steady()
         assert await _owner(lab, address) == victim
 
 
-async def test_a_vip_that_a_node_has_itself_is_not_announced(shared: Shared) -> None:
+async def test_a_vip_that_a_node_has_itself_is_not_announced(cluster: Cluster) -> None:
     """Otherwise two hosts answer: the speaker of the owner, and the kernel of that node."""
-    async with shared() as lab:
-        cluster, address = lab.cluster, lab.address("web")
+    async with probe(cluster) as lab:
+        address = lab.address("web")
         node = min(cluster.lan.nodes.keys() - {await _owner(lab, address)})
 
         async def configure(action: str) -> None:
