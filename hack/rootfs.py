@@ -32,7 +32,6 @@ import sbom
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
 REQUIREMENTS: Final = CHECKOUT / "hack" / "image-requirements.txt"
 """Versions and hashes of the Python packages, made by hack/hashes.py."""
-COMPILER: Final = CHECKOUT / "hack" / "bytecode.py"
 PYTHON: Final = "3.14"
 SUITE: Final = "trixie"
 """The release of Debian whose libraries the image has."""
@@ -178,7 +177,7 @@ def build(root: Path, arch: str, cache: Path) -> None:
 def fingerprint() -> str:
     """Return a hash that changes when the directories in the cache must be created again."""
     digest = hashlib.sha256()
-    for path in (REQUIREMENTS, conda.PINS, COMPILER, Path(conda.__file__), Path(__file__)):
+    for path in (REQUIREMENTS, conda.PINS, Path(conda.__file__), Path(__file__)):
         digest.update(path.read_bytes())
     return digest.hexdigest()[:16]
 
@@ -314,15 +313,19 @@ def remove(path: Path) -> None:
 def compile_in(python: Path, root: Path, parts: Sequence[Path], optimize: int = 0) -> None:
     """Compile modules to bytecode, because Python cannot write to the image later.
 
-    The result depends only on the sources.  To save memory, it has line numbers but no columns, and no
-    annotations of functions.
+    The result depends only on the sources.  It has line numbers but no columns, which saves memory.
     """
-    run(str(python), "-I", "-X", "no_debug_ranges", str(COMPILER), str(optimize), str(root), *map(str, parts))
+    run(
+        str(python), "-I", "-X", "no_debug_ranges", "-m", "compileall", "-qq", "-j0", f"-o{optimize}",
+        "-s", str(root), "--invalidation-mode", "unchecked-hash", *(str(root / part) for part in parts),
+    )  # fmt: skip
 
 
 def compile_optimized(python: Path, root: Path, parts: Sequence[Path]) -> None:
     """Compile modules without docstrings and assertions (-OO), so that they take less memory."""
     compile_in(python, root, parts, optimize=2)
+    for file in [file for part in parts for file in (root / part).rglob("*.opt-2.pyc")]:
+        file.replace(file.with_name(file.name.replace(".opt-2", "")))
 
 
 def finish(root: Path) -> None:
