@@ -240,7 +240,9 @@ async def explain_service(cluster, key, options):
 @pytest.mark.parametrize("seed", range(10))
 async def test_why_explains_the_same_from_the_objects_of_one_service(seed):
     rng = random.Random(seed)
-    cluster, _ = await plant(80, rng.sample(FAULTS, 12), seed)
+    # No profile has kube-proxy's mode, and only another Service's VIP would point to that node.
+    faults = [each for each in FAULTS if each is not kernel_replies_for_a_vip]
+    cluster, _ = await plant(80, rng.sample(faults, 12), seed)
     faulty = sorted({address for node in cluster.nodes.values() for address in node.vips})
     keys = [vip.services[0] for vip in cluster.plan.grouped.vips if vip.address in faulty]
     for key in (*keys[:1], "team-0/s9", "team-16/s400"):
