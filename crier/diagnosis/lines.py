@@ -74,7 +74,7 @@ class NodeLine:
     bgp: tuple[SessionLine, ...]
     """The node's BGP sessions."""
     loop_late_ms: float
-    """The longest delay of the speaker's event loop since its start, in milliseconds."""
+    """The longest delay of the speaker's event loop in the last two seconds, in milliseconds."""
     failure_timeout_ms: float
     """Milliseconds of silence after which other nodes take over the node's VIPs; 0 if unknown.  The time is
     longer for some minutes after the node's replies were late, and at least `--hiccup-time` if a takeover
