@@ -10,7 +10,7 @@ moves, like that for an augmenting path in a matching, until none is left.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import NamedTuple, TypeAlias
 
 from crier.diagnosis.address_groups import AddressGroup
@@ -36,6 +36,10 @@ class _Hop(NamedTuple):
 _GroupsByNode: TypeAlias = Mapping[str, Mapping[Mobility, list[AddressGroup]]]
 """The groups that each node has, by their mobility."""
 
+_DeadEnds: TypeAlias = dict[int, set[str | Mobility]]
+"""For each size of group, what the failed searches have visited.  The sources only get emptier, so a later
+search would find nothing there either, until the load of one of these nodes changes."""
+
 
 def spread_evenly(
     vips: Mapping[AddressGroup, tuple[str, Mobility]], fixed_counts: Mapping[str, int]
@@ -54,11 +58,15 @@ def spread_evenly(
         load.update(dict.fromkeys(mobility.nodes, 0))  # empty nodes count, too
     sizes = sorted({mobility.size for _, mobility in vips.values()})
     load = Counter(dict(sorted(load.items())))  # the names decide between equal loads
-    while chain := _find_move_chain(load, groups_on, sizes):
+    dead_ends: _DeadEnds = {size: set() for size in sizes}
+    while chain := _find_move_chain(load, groups_on, dead_ends):
         for source, mobility, target in chain:
             groups_on[target][mobility].append(groups_on[source][mobility].pop())
             load[source] -= mobility.size
             load[target] += mobility.size
+            for visited in dead_ends.values():
+                if source in visited or target in visited:  # possible only for groups of another size
+                    visited.clear()
     return {
         group: node
         for node, by_mobility in groups_on.items()
@@ -67,21 +75,21 @@ def spread_evenly(
     }
 
 
-def _find_move_chain(load: Mapping[str, int], groups_on: _GroupsByNode, sizes: Sequence[int]) -> list[_Hop]:
+def _find_move_chain(load: Mapping[str, int], groups_on: _GroupsByNode, dead_ends: _DeadEnds) -> list[_Hop]:
     """Return a chain of moves from a full node to an emptier one; [] if there is none.
 
     `load` is the number of addresses on each node.  All groups in a chain have the same size, so that the
     nodes in its middle keep their load.
     """
     least = min(load.values(), default=0)
-    # The sources get emptier, so a node or mobility that has led one search nowhere is no use to the next.
-    visited: dict[int, set[str | Mobility]] = {size: set() for size in sizes}
     for source in sorted(load, key=load.__getitem__, reverse=True):
-        for size in sizes:
+        for size, dead_end in dead_ends.items():
             # Moving `size` addresses helps only if the two nodes differ by more than that.
-            is_promising = load[source] - least > size and source not in visited[size]
-            if is_promising and (chain := _search_from(source, size, load, groups_on, visited[size])):
-                return chain
+            if load[source] - least > size and source not in dead_end:
+                visited = set(dead_end)
+                if chain := _search_from(source, size, load, groups_on, visited):
+                    return chain
+                dead_ends[size] = visited
     return []
 
 

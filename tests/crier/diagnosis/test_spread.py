@@ -13,10 +13,12 @@ import itertools
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
+from unittest.mock import patch
 
 from hypothesis import given
 from hypothesis import strategies as st
 
+from crier.diagnosis import even_counts
 from crier.diagnosis.address_groups import AddressGroup
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.even_counts import Mobility, spread_evenly
@@ -123,6 +125,17 @@ def test_no_other_placement_is_more_even(drawn: list[tuple[str, set[str]]], fixe
 
     possible = itertools.product(*(sorted(mobility.nodes) for _, mobility in vips.values()))
     assert unevenness(tuple(placed[group] for group in vips)) == min(map(unevenness, possible))
+
+
+def test_a_full_node_whose_vips_cannot_move_is_searched_once() -> None:
+    """Otherwise each move between other nodes costs a search for each such node."""
+    vips = {AddressGroup(("stuck",), ("stuck",)): ("full", Mobility(size=1, nodes=frozenset({"full"})))}
+    for name in "abcdefgh":
+        vips[AddressGroup((name,), (name,))] = "busy", Mobility(size=1, nodes=frozenset({"busy", "empty"}))
+    with patch.object(even_counts, "_search_from", wraps=even_counts._search_from) as search:
+        placed = spread_evenly(vips, {"full": 20})
+    assert Counter(placed.values()) == {"full": 1, "busy": 4, "empty": 4}
+    assert [call.args[0] for call in search.call_args_list].count("full") == 1
 
 
 def test_nothing_moves_to_a_node_whose_interface_does_not_work() -> None:
