@@ -78,9 +78,8 @@ def _find_by_pods(pods: Sequence[ProgramPod]) -> Iterator[str]:
     """Yield the nodes whose pods are not ready or are being replaced, and that with the newest pod."""
     counts = Counter(pod.node for pod in pods)
     yield from (pod.node for pod in pods if not pod.ready or pod.terminating or counts[pod.node] > 1)
-    yield max(
-        pods, key=lambda pod: (pod.changed, pod.name)
-    ).node  # its uptime shows how long an update has run
+    newest = max(pods, key=lambda pod: (pod.changed, pod.name))
+    yield newest.node  # its uptime shows how long an update has run
 
 
 def _find_around_suspects(
@@ -90,38 +89,58 @@ def _find_around_suspects(
     ring = sorted({*(pod.node for pod in waiting), *(each.node for each in cluster.speakers)})
     suspects = {node for node in ring if node not in usual}
     suspects.update(cluster.failing_vips, (each.node for each in cluster.speakers if each.error))
+    suspects.update(_find_unheard_pairs(cluster, usual), _find_by_port_tests(cluster, usual))
+    suspects.update(_find_shared_macs(cluster, ring))
+    for place, node in enumerate(ring):
+        if node in suspects:
+            steps = range(-RING_NEIGHBORS, RING_NEIGHBORS + 1)
+            yield from (ring[(place + step) % len(ring)] for step in steps)
+
+
+def _find_unheard_pairs(cluster: ClusterState, usual: Collection[str]) -> Iterator[str]:
+    """Yield each node that misses a member which the views hear, and that member."""
     for node, document in cluster.speaker_reports.items():
         if missed := {each.name for each in document.members if not each.reachable}.intersection(usual):
-            suspects.update((node, *missed))
+            yield from (node, *missed)
+
+
+def _find_by_port_tests(cluster: ClusterState, usual: Collection[str]) -> Iterator[str]:
+    """Yield both ends of each failed test of a gossip port."""
     for node, host in cluster.host_reports.items():
-        if failed := [port.name for port in host.gossip if port.is_faulty or port.lost_pings > 1]:
-            # All neighbors of a dead node fail to reach it, which says nothing against them.
-            suspects.update(failed, (node for name in failed if name in usual))
-    macs = [
-        (mac, node)
-        for view in list_views(cluster)[:1]
-        for node in ring
-        for mac in view.member_macs.get(node, ())
-    ]
+        for port in host.gossip:
+            if port.is_faulty or port.lost_pings > 1:
+                yield port.name
+                # All neighbors of a dead node fail to reach it, which says nothing against them.
+                if port.name in usual:
+                    yield node
+
+
+def _find_shared_macs(cluster: ClusterState, nodes: Sequence[str]) -> list[str]:
+    """Return the nodes that have the same MAC address as another one."""
+    views = list_views(cluster)[:1]
+    macs = [(mac, node) for view in views for node in nodes for mac in view.member_macs.get(node, ())]
     users = Counter(mac for mac, _ in macs)
-    suspects.update(node for mac, node in macs if users[mac] > 1)
-    for place in (place for place, node in enumerate(ring) if node in suspects):
-        yield from (ring[(place + step) % len(ring)] for step in range(-RING_NEIGHBORS, RING_NEIGHBORS + 1))
+    return [node for mac, node in macs if users[mac] > 1]
+
+
+def _find_by_l2_statuses(cluster: ClusterState, view: SpeakerDocument) -> Iterator[str]:
+    """Yield the nodes that differ from the view on who responds.  A ServiceL2Status is a node's own word."""
+    announcing: dict[str, set[str]] = defaultdict(set)
+    for status in cluster.l2_statuses:
+        announcing[status.status_service_key].add(status.node)
+    for vip in view.vips:
+        nodes = set[str]().union(*(announcing[key] for key in vip.services))
+        lacks_shares = view.balancing.enabled and not vip.shares
+        if nodes != {vip.owner} or lacks_shares:
+            yield from (*nodes, vip.owner or "")
 
 
 def _find_by_vips(
     cluster: ClusterState, views: Sequence[SpeakerDocument], usual: Mapping[str, SpeakerMember]
 ) -> Iterator[str]:
     """Yield the nodes that know about VIPs which are in doubt, or which `crier why` examines."""
+    yield from _find_by_l2_statuses(cluster, views[0])
     reports = {vip.address: vip for vip in views[0].vips}
-    announcing: dict[str, set[str]] = defaultdict(set)
-    for status in cluster.l2_statuses:
-        announcing[status.status_service_key].add(status.node)
-    for vip in reports.values():  # a ServiceL2Status is the owner's own word that it responds
-        nodes = set[str]().union(*(announcing[key] for key in vip.services))
-        lacks_shares = views[0].balancing.enabled and not vip.shares
-        if nodes != {vip.owner} or lacks_shares:
-            yield from (*nodes, vip.owner or "")
     doubted = set(reports) if cluster.focus else set()
     for document in cluster.speaker_reports.values():
         for vip in document.vips:

@@ -251,7 +251,7 @@ static __always_inline bool would_reach(const struct frame *frame, node_t node)
 static __always_inline struct step follow_lead(struct frame *frame, struct flow *flow, enum reach reach, node_t share)
 {
     struct lead *lead = (struct lead *)flow;
-    /* Nodes of earlier releases, which use nftables, do not look into an ICMP error, and would return it with NO. */
+    /* An ICMP error may be forged, so it neither prolongs the lead nor starts a search. */
     if (frame->packet.kind == KIND_ERROR)
         return make_step(lead->node, SIGNAL_TAKE);
     lead->expires = after(frame, MOVED_TIME);
