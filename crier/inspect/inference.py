@@ -1,14 +1,14 @@
 """Builds the documents of the speakers that `selection.py` has not asked.  Does no I/O.
 
-Such a speaker has the profile of an asked one, its *template*, and so would report the same.  The views of
-the cluster add what is its own: its VIPs, its entry as a member, and its MAC addresses.  The checks therefore
-treat all speakers alike.  What is missing are the speaker's counts of clients and routes, its self-checks,
-its tests of gossip ports, and its clock.
+Such a speaker has the profile of some asked ones, its *templates*, and so would report the same.  The views
+of the cluster add what is its own: its VIPs, its entry as a member, and its MAC addresses.  The checks
+therefore treat all speakers alike.  What is missing are the speaker's counts of clients and routes, its
+self-checks, its tests of gossip ports, and its clock.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.objects import ProgramPod
 from crier.inspect.profiles import remove_own_part
-from crier.inspect.selection import find_templates, find_usual_members, list_views
+from crier.inspect.selection import MIN_AGREEING, find_templates, find_usual_members, list_views
 from crier.inspect.speaker_documents import (
     HostDocument,
     SpeakerDocument,
@@ -32,9 +32,9 @@ def infer_speakers(cluster: ClusterState, pods: Sequence[ProgramPod]) -> Iterato
     members, missed = find_usual_members(views), _list_missed(cluster, views)
     vips, macs = _list_vips_by_owner(cluster, views[0]), views[0].member_macs
     templates = {
-        profile: (remove_own_part(each.document), each.host and _remove_own_host_part(each.host))
-        for profile, each in find_templates(cluster.speakers).items()
-        if each.document
+        profile: (remove_own_part(speakers[0].document), _find_common_host(speakers))
+        for profile, speakers in find_templates(cluster.speakers).items()
+        if speakers[0].document
     }
     for pod in pods:
         member = members[pod.node]
@@ -52,9 +52,14 @@ def infer_speakers(cluster: ClusterState, pods: Sequence[ProgramPod]) -> Iterato
         yield Speaker(pod, document, host=host, is_inferred=True)
 
 
-def _remove_own_host_part(host: HostDocument) -> HostDocument:
-    interfaces = tuple(replace(each, mac="") for each in host.interfaces)
-    return replace(host, interfaces=interfaces, gossip=(), rp_filter_drops=0)
+def _find_common_host(templates: Sequence[Speaker]) -> HostDocument | None:
+    """Return `/host` without what belongs to one node, such as a route that no other template has."""
+    if not (hosts := [each.host for each in templates if each.host]):
+        return None
+    interfaces = tuple(replace(each, mac="") for each in hosts[0].interfaces)
+    counts = Counter(replace(route, gateway_mac="") for host in hosts for route in host.routes)
+    routes = tuple(route for route, count in counts.items() if count >= MIN_AGREEING)
+    return replace(hosts[0], interfaces=interfaces, routes=routes, gossip=(), rp_filter_drops=0)
 
 
 def _list_missed(cluster: ClusterState, views: Sequence[SpeakerDocument]) -> list[SpeakerMember]:

@@ -1,8 +1,8 @@
 """Computes a speaker's *profile*: the number in its gossip metadata that spares `crier` the request to it.
 
 In a large cluster, most speakers would report the same, apart from their names, counters and VIPs.  The
-profile is a checksum of that common part and of the node's settings.  So `crier` asks one speaker of each
-profile (`selection.py`), and applies its report to the others (`inference.py`).
+profile is a checksum of that common part and of the node's settings.  So `crier` asks two speakers of each
+profile (`selection.py`), and applies their report to the others (`inference.py`).
 
 A speaker with *news*, such as a failed self-check, has a checksum of its name instead, and so is always
 asked.  The profile 0 says nothing: the speaker is older, has just started, or its profile is changing.

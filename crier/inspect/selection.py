@@ -1,7 +1,7 @@
 """Decides which speakers of a large cluster `crier` asks.  Does no I/O.
 
 The first few speakers return their *view* of the whole cluster, with each member's profile (`profiles.py`).
-The rule for the rest: a speaker is asked unless all views hear it, an asked speaker has its profile, and
+The rule for the rest: a speaker is asked unless all views hear it, two asked speakers have its profile, and
 nothing else points to it.  Answers can point to further speakers, so `ClusterReader` repeats the choice until
 it is empty.
 """
@@ -9,19 +9,21 @@ it is empty.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.objects import ProgramPod
 from crier.inspect.profiles import MAX_CHANGING, RING_NEIGHBORS
-from crier.inspect.speaker_documents import SpeakerDocument, SpeakerMember, SpeakerVip
+from crier.inspect.speaker_documents import HostDocument, SpeakerDocument, SpeakerMember, SpeakerVip
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.policy.node_addresses import find_node_addresses
 
 FIRST_VIEWS: Final = 3
 """Number of speakers that are asked for their view.  If only one returns it, all speakers are asked."""
+MIN_AGREEING: Final = 2
+"""Number of asked speakers that must agree before their report applies to others with their profile."""
 NEXT_CANDIDATES: Final = 12
 """Number of a VIP's first running candidates that are asked about it.  Ten of them test it by ARP or NDP."""
 MAX_ROUNDS: Final = 6
@@ -50,17 +52,33 @@ def choose_speakers(cluster: ClusterState, waiting: Sequence[ProgramPod]) -> lis
             unknown[members[pod.node].profile].append(pod)
     # An asked speaker may no longer have its profile.  If the whole cluster has changed, none has.
     tried = Counter(members[each.node].profile for each in cluster.speakers if each.node in members)
-    return chosen + [pod for profile, pods in unknown.items() for pod in pods[: 1 + 8 * tried[profile]]]
+    for profile, pods in unknown.items():
+        chosen += pods[: MIN_AGREEING + 4 * tried[profile]]
+    return chosen
 
 
 def list_views(cluster: ClusterState) -> list[SpeakerDocument]:
     return [each for each in cluster.speaker_reports.values() if each.view == "all"]
 
 
-def find_templates(speakers: Sequence[Speaker]) -> dict[int, Speaker]:
-    """Return for each profile a speaker that had it when it answered all requests."""
-    answered = (each for each in reversed(speakers) if not each.host_error)
-    return {each.document.profile: each for each in answered if each.document and each.document.profile}
+def find_templates(speakers: Sequence[Speaker]) -> dict[int, list[Speaker]]:
+    """Return for each profile the typical speakers that had it when they answered all requests.
+
+    A profile leaves out a part of `/host`.  The fault of one node must not pass for that of all, so at least
+    two speakers must agree on that part, and the largest such group counts.
+    """
+    groups: dict[tuple[int, Hashable], list[Speaker]] = defaultdict(list)
+    for each in speakers:
+        if each.document and each.document.profile and not each.host_error:
+            groups[each.document.profile, each.host and _select_beyond_profile(each.host)].append(each)
+    by_size = sorted(groups.items(), key=lambda item: len(item[1]))
+    return {profile: group for (profile, _), group in by_size if len(group) >= MIN_AGREEING}
+
+
+def _select_beyond_profile(host: HostDocument) -> Hashable:
+    kube_proxy = host.kube_proxy, host.has_proxy_config, host.netfilter_use
+    network = frozenset(each.mtu for each in host.interfaces), frozenset(host.has_gateway.items())
+    return kube_proxy, network, host.exclude_l2, host.exclude_l2_problem, host.lacks_net_admin
 
 
 def find_usual_members(views: Sequence[SpeakerDocument]) -> dict[str, SpeakerMember]:

@@ -92,6 +92,7 @@ class Node:
     kernel: dict = field(default_factory=dict)
     links: tuple = ("eth0",)
     gateways: tuple = (ROUTER,)
+    static_routes: tuple = ()
     kube_proxy: str = "iptables"
     rp_filter_drops: int = 0
     is_realtime: bool = True
@@ -253,7 +254,7 @@ class LargeCluster:
             dict.fromkeys(("all", *node.links), node.sysctls),
             kube_proxy=node.kube_proxy,
             gossip=tuple(self._test_port(node, self.nodes[each.name]) for each in tested),
-            routes=(KernelRoute(SUBNET, "eth0"), *routes),
+            routes=(KernelRoute(SUBNET, "eth0"), *routes, *node.static_routes),
             realtime_refused=not node.is_realtime,
             kernel=node.kernel,
             rp_filter_drops=node.rp_filter_drops,

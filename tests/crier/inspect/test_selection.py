@@ -30,6 +30,7 @@ from crier.inspect.speaker_documents import (
     FailedTest,
     GatewayStatus,
     KeepingStatus,
+    KernelRoute,
     KubeProxyStatus,
     Mistake,
 )
@@ -41,7 +42,7 @@ from crier_cli.common.command import Command
 from crier_cli.common.output import Output
 from crier_cli.common.parsers import make_parser
 from crier_cli.why.command import explain
-from tests.crier.inspect.large_cluster import WITNESSES, LargeCluster
+from tests.crier.inspect.large_cluster import ROUTER, WITNESSES, LargeCluster
 
 EVERYBODY = ReadOptions(host=True)
 FEW = replace(EVERYBODY, asks_everybody=False)
@@ -275,6 +276,17 @@ async def test_a_fault_of_all_nodes_needs_one_answer(cluster):
         node.is_realtime = False
         node.change(avoided_pods=AvoidedPods(("worker-0040.rack.example",)))
     cluster.gossip()
+    few = summarize(await cluster.read(FEW))
+    assert len(cluster.asked) == 4
+    assert_same(few, summarize(await cluster.read(EVERYBODY)))
+
+
+@pytest.mark.parametrize(
+    ("setting", "value"),
+    [("kube_proxy", "ipvs"), ("static_routes", (KernelRoute("10.200.0.0/24", "eth0", ROUTER),))],
+)
+async def test_the_fault_of_an_asked_node_is_not_applied_to_the_others(cluster, setting, value):
+    setattr(cluster.nodes["worker-0000.rack.example"], setting, value)  # no profile covers it
     few = summarize(await cluster.read(FEW))
     assert len(cluster.asked) == 4
     assert_same(few, summarize(await cluster.read(EVERYBODY)))
