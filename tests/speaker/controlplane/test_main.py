@@ -508,6 +508,7 @@ async def test_the_status_document_lists_the_members_and_the_vips(cluster: Clust
             "missing": [],
             "doubt": "",
             "doubt_until": 0.0,
+            "profile": 0,
         }
         (vip,) = document["vips"]
         assert vip["address"] == "10.20.30.2"
