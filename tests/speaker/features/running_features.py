@@ -11,6 +11,7 @@ import pytest
 
 from crier.inspect.speaker_documents import GatewayStatus
 from crier.kube import resources
+from crier.kube.model.incidents import Connections
 from crier.kube.model.names import speaker_object_name
 from crier.kube.model.node_facts import NODE_ENTRY_REPORT_ANNOTATION as ENTRY_REPORT
 from crier.kube.model.service import ServicePort
@@ -54,6 +55,8 @@ async def after_each_input(cluster, *flags):
         await speaker.dataplane.send(INTERFACES)
         await speaker.dataplane.send(FailingPorts("iris2", (TcpPort(VIP, 80),)))
         await speaker.dataplane.send(NotSent("iris2"))
+        speaker.program._handle_bgp_sessions()
+        speaker.program._report_connections("iris2", Connections())
         await until(lambda: read_lease(cluster))
         await cluster.rest()  # until the control plane has seen all changes in the API
         yield speaker
