@@ -180,6 +180,8 @@ class SelfChecks:
 
     def check_vip_of_away_node(self, owner: str, now: float) -> None:
         """Query a VIP of a node that has just become away.  A switch may drop the replies of its stand-in."""
+        # Open queries may have been sent when its speaker had ended, and no stand-in replied yet.
+        self.monitor.repeat_disturbed_queries(now, lambda query, _: query.owner == owner)
         vips = filter(None, map(self._ownership.vip_state, self._ownership.addresses()))
         vip = next((vip for vip in vips if vip.owner == owner), None)
         if vip is not None and self._is_enabled and self._is_early_checker(vip.address):

@@ -48,6 +48,21 @@ def test_the_hiccups_of_a_stand_in_do_not_cost_the_owner_its_vip():
     assert lan.owners(VIP) == {"n0"}
 
 
+def test_a_query_between_a_crash_and_the_start_of_the_stand_in_confirms_no_fault():
+    """An earlier query has lost its reply by chance, so one more would do."""
+    for delay in range(720, 900, 40):  # milliseconds, around the next query
+        lan = Cluster(self_check_interval=1.0)
+        lan.set_fault("n0", Serving.UNHEARD)
+        while not lan.speakers["n1"].core.self_checks.monitor.has_unconfirmed_fault:
+            lan.run(0.01)
+        lan.set_fault("n0", Serving.YES)
+        lan.run(delay / 1000)
+        lan.crash("n0")
+        lan.run(2.0)
+        assert lan.speakers["n1"].core.self_checks.monitor.last_repliers_and_fault(VIP)[1] == "", delay
+        assert lan.owners(VIP) == {"n0"}, delay
+
+
 class PreferringCluster(Cluster):
     def _make_vips(self, count, tiers):
         return super()._make_vips(count, tiers=(1, 2))
