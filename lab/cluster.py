@@ -54,7 +54,7 @@ STATUS_PORT: Final = 17472
 HOST_SETTINGS: Final = Path("/etc/metallb")
 """Directory with the settings of a speaker on a node of a real cluster.  If this machine is such a node, the
 lab's speakers must not read them."""
-START_TIMEOUT: Final = 60.0
+START_TIMEOUT: Final = 120.0
 STATUS_TIMEOUT: Final = 1.0
 READY_INTERVAL: Final = 0.5
 """Seconds between two checks of `Cluster.ready`.  Each takes CPU time from the programs that it waits for."""

@@ -17,7 +17,7 @@ from lab.kube.server import Kube
 MANIFESTS: Final = Path(__file__).parents[2] / "manifests"
 SYSTEM: Final = "metallb-system"
 """The Kubernetes namespace in manifests/base."""
-ESTABLISHED_TIMEOUT: Final = "30s"
+ESTABLISHED_TIMEOUT: Final = "90s"
 
 
 @dataclass(frozen=True, slots=True)

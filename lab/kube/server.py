@@ -23,11 +23,11 @@ from lab.kube.pki import Keys, make_keys
 from lab.kubeconfig import write_kubeconfig
 from lab.rest import Rest, RestError
 
-START_TIMEOUT: Final = 60.0
+START_TIMEOUT: Final = 240.0
 """Longest time in seconds until the server must be ready.  On an idle machine it needs three seconds."""
 STOP_TIMEOUT: Final = 10.0
 POLL: Final = 0.05
-KUBECTL_TIMEOUT: Final = 60.0
+KUBECTL_TIMEOUT: Final = 120.0
 TOKEN_SECONDS: Final = 24 * 3600
 SERVICE_RANGES: Final = "10.96.0.0/16,fd00:c71e:96::/112"
 ATTEMPTS: Final = 3
