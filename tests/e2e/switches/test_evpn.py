@@ -32,8 +32,15 @@ def wait_until_fabric_has(site: Site, node: str) -> None:
             assert site.list_cached_nodes() == [node, node]
 
 
+def flush_leaf_of(site: Site, node: str) -> None:
+    netns.ip(site.lan.leaf_of(node).netns, *(f"neigh flush to {vip}" for vip in site.vips))
+
+
 def test_a_stale_cache_is_named_and_bars_no_node_and_the_remedy_works(site: Site) -> None:
     former, owner = site.settle()
+    for node in set(NODES) - {former}:  # the fabric has also missed any move during the cluster's start
+        flush_leaf_of(site, node)
+    wait_until_fabric_has(site, former)
     wait_until(lambda: site.list_cached_nodes("border"), lambda nodes: nodes == [former, former])
     site.move_to(owner)
 
@@ -49,7 +56,7 @@ def test_a_stale_cache_is_named_and_bars_no_node_and_the_remedy_works(site: Site
     assert not any(site.status(node).get("cannot_serve") for node in NODES)
 
     assert "ip neigh flush to" in status
-    netns.ip(site.lan.leaf_of(former).netns, *(f"neigh flush to {vip}" for vip in site.vips))
+    flush_leaf_of(site, former)
     wait_until_fabric_has(site, owner)
 
     assert "neigh_suppress off" in status
