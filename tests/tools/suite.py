@@ -228,11 +228,11 @@ class _Scheduler(LoadScopeScheduling):  # type: ignore[misc]
         return next(groups, nodeid.partition("::")[0])
 
     def _assign_work_unit(self, node: Any) -> None:
-        """Let the third, fifth and seventh worker take from the back of the queue, which has no labs.
+        """Let every second worker take from the back of the queue, which has no labs.
 
         A lab uses CPU time for as long as it runs, so labs that compete for the CPU need more of it.
         """
-        if self.nodes.index(node) in (2, 4, 6):
+        if self.nodes.index(node) % 2:
             self.workqueue.move_to_end(next(reversed(self.workqueue)), last=False)
         super()._assign_work_unit(node)
 
