@@ -20,6 +20,8 @@ from tests.tools.waiting import PATIENCE, eventually
 NODES = ("node-1", "node-2", "node-3")
 FAMILIES = ("IPv4", "IPv6")
 SIP_PORT = 5060
+UDP_TIMEOUT = {"netfilter/nf_conntrack_udp_timeout": 120}
+"""With Linux's 30 s, an idle UDP flow gets a new source port while a slow machine restarts a speaker."""
 MAIL = LabService("mail", FAMILIES, (ServicePort("smtp", "TCP", 25, 8025),), "Cluster", "")
 SIP = LabService("sip", FAMILIES, (ServicePort("sip", "UDP", SIP_PORT, 9060),), "Cluster", "")
 
@@ -44,6 +46,7 @@ class Senders:
         pods = [self.pods.start(f"{service}-{node}", node, service) for node in nodes]
         for pod in pods:
             self.wait_for(pod, "pods")
+            netns.set_sysctls(self.lan.nodes[pod.node].netns, UDP_TIMEOUT)
         return pods
 
     def wait_for(self, pod, state):
