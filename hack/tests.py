@@ -76,14 +76,13 @@ def run_part(part: str, given: Sequence[str]) -> Notes:
     """Run one part, and once more the tests whose lab could not be set up."""
     arguments = ["-q", "-rfE", *PARTS[part], *given]
 
-    def run_alone(*tests: str, workers: int = 0) -> Notes:
-        return run_pytest([*arguments, f"-n{workers}", *(f"--only={test}" for test in tests)])
+    def run_alone(*tests: str) -> Notes:
+        return run_pytest([*arguments, "-n0", *(f"--only={test}" for test in tests)])
 
     notes = run_pytest(arguments)
     stopped = notes["failed"] and any(word in ("-x", "--exitfirst") for word in given)
     if notes["alone"] and not stopped:
-        can_share = "-n0" not in given and {*notes["alone"].values()} == {"idle", "busy"}
-        for what, tests in run_alone(*notes["alone"], workers=2 if can_share else 0).items():
+        for what, tests in run_alone(*notes["alone"]).items():
             notes[what].update(tests)
     if notes["no lab"] and not stopped:
         print("\nsetting up again:", *notes["no lab"], sep="\n", flush=True)

@@ -64,8 +64,6 @@ TOGETHER: Final = {
     "tests/e2e/image/": "image",
 }
 """Files that share a lab or a server, by the start of their paths.  One worker runs each group."""
-MOSTLY_IDLE: Final = "tests/e2e/test_alerts.py"
-"""Has the marker `alone`, but mostly waits.  So a second worker runs it beside the other such tests."""
 STRICT_PYTHON: Final = (3, 14)
 """The image's Python.  A newer one may deprecate what the pinned libraries use, which must fail no test."""
 GC_THRESHOLD: Final = 50_000
@@ -151,7 +149,7 @@ class Notes:
             alone = [item for item in items if item.get_closest_marker("alone")]
             items[:] = [item for item in items if not item.get_closest_marker("alone")]
             for item in alone if self._worker in (None, "gw0") else ():
-                self._write("alone", item.nodeid, "idle" if item.nodeid.startswith(MOSTLY_IDLE) else "busy")
+                self._write("alone", item.nodeid)
 
     def pytest_deselected(self, items: Sequence[pytest.Item]) -> None:
         for item in items if self._worker in (None, "gw0") else ():
@@ -222,8 +220,6 @@ def pytest_collection_finish() -> None:
 
 class _Scheduler(LoadScopeScheduling):  # type: ignore[misc]
     def _split_scope(self, nodeid: str) -> str:
-        if self.config.option.only:  # the tests with the marker `alone`
-            return "idle" if nodeid.startswith(MOSTLY_IDLE) else "busy"
         groups = (group for start, group in TOGETHER.items() if nodeid.startswith(start))
         return next(groups, nodeid.partition("::")[0])
 
