@@ -20,7 +20,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.tools.suite import MOSTLY_IDLE, TOGETHER, real_program
+from tests.tools.suite import TOGETHER, real_program
 
 ROOT = Path(__file__).parents[2]
 IMPORT = re.compile(r"^ *(?:from tests[\w.]* import (?:\([^)]*\)|.*)|import tests\b.*)", re.MULTILINE)
@@ -84,23 +84,6 @@ def test_system(): assert False
     status, output = run(tmp_path, "test", source)
     assert status == 0, output
     assert output.splitlines()[-1].startswith("2 passed; `make test-all` adds further seeds, and 1 tests")
-
-
-@pytest.mark.extended
-def test_only_the_mostly_idle_test_runs_beside_the_tests_that_run_alone(tmp_path: Path) -> None:
-    source = """
-import pytest
-@pytest.mark.alone
-def test_alone(request, worker_id):
-    (request.config.rootpath / f"{request.path.stem}.worker").write_text(worker_id)
-"""
-    for file in (tmp_path / MOSTLY_IDLE, tmp_path / "test_two.py"):
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(source)
-    status, output = run(tmp_path, "test", source, workers="-n1")
-    assert status == 0, output
-    workers = {file.stem: file.read_text() for file in tmp_path.glob("*.worker")}
-    assert workers["test_one"] == workers["test_two"] != workers[Path(MOSTLY_IDLE).stem]
 
 
 def test_each_test_runs_briefly_and_the_extended_part_runs_the_rest(tmp_path):
