@@ -39,7 +39,7 @@ def test_it(lab, request): fail_once(request, "call")
 """
 
 
-def run(directory: Path, part: str, source: str, *arguments: str, workers: str = "-n0") -> tuple[int, str]:
+def run(directory: Path, part: str, source: str, *arguments: str) -> tuple[int, str]:
     """Run hack/tests.py on a suite of one file, and return its exit status and output."""
     markers = "\n ".join(["system", "alone", "long", "netns", "extended", "variants"])
     (directory / "pytest.ini").write_text(f"[pytest]\nmarkers =\n {markers}\n")
@@ -47,7 +47,7 @@ def run(directory: Path, part: str, source: str, *arguments: str, workers: str =
     names = "xdist.plugin,_hypothesis_pytestplugin,tests.tools.suite,tests.tools.extended"
     plugins = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": names}
     done = subprocess.run(
-        [sys.executable, ROOT / "hack" / "tests.py", part, workers, *arguments],
+        [sys.executable, ROOT / "hack" / "tests.py", part, "-n0", *arguments],
         cwd=directory,
         env={**os.environ, **plugins, "PYTHONPATH": str(ROOT)},
         capture_output=True,
