@@ -14,6 +14,7 @@ import os
 import signal
 import time
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -36,14 +37,15 @@ from tests.tools.waiting import PATIENCE, eventually, until
 pytestmark = pytest.mark.system
 
 GOSSIP_PORT = 17946
+SETTINGS = ClusterSettings(3, parse_services("web,voice,web6"), GOSSIP_PORT)
 CLAIMS = "arp[14:4] = arp[24:4] or (icmp6 and dst host ff02::1 and ip6[40] = 136)"
 """Capture filter for frames that announce an address to all hosts, without the client's ARP queries."""
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    """The one cluster of this file.  Each test leaves it with all nodes and speakers."""
-    with make_cluster(ClusterSettings(3, parse_services("web,voice,web6"), GOSSIP_PORT)) as made:
+    """The cluster that the tests share.  Each test leaves it with all nodes and speakers."""
+    with make_cluster(SETTINGS) as made:
         trio.run(made.start, lambda _: None)
         trio.run(made.ready)
         yield made
@@ -178,11 +180,23 @@ def _events(lab: Lab, reason: str) -> list[tuple[str, int]]:
     return [(each["message"], each["count"]) for each in ours]
 
 
-@pytest.mark.alone  # the speaker must be back within 4 s, or its node counts as hung
+@pytest.fixture
+def patient_cluster() -> Iterator[Cluster]:
+    """A cluster in which a node without its speaker counts as hung after 10 s instead of 4 s.
+
+    On a slow machine, the start of a speaker alone takes 4 s.
+    """
+    with make_cluster(replace(SETTINGS, hiccup_time="10s")) as made:
+        trio.run(made.start, lambda _: None)
+        trio.run(made.ready)
+        yield made
+
+
+@pytest.mark.alone  # the speaker must be back before its node counts as hung
 async def test_after_sigkill_another_speaker_answers_with_the_mac_of_the_living_node(
-    cluster: Cluster,
+    patient_cluster: Cluster,
 ) -> None:
-    async with probe(cluster, quiet=False) as lab:
+    async with probe(patient_cluster, quiet=False) as lab:
         address, api = lab.address("web"), lab.cluster.kubelet.api
         owners = {vip.address: await _owner(lab, vip.address) for vip in lab.prober.vips}
         victim = owners[address]
