@@ -9,8 +9,10 @@ moves, like that for an augmenting path in a matching, until none is left.
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from itertools import filterfalse
 from typing import NamedTuple, TypeAlias
 
 from crier.diagnosis.address_groups import AddressGroup
@@ -33,6 +35,35 @@ class _Hop(NamedTuple):
     target: str
 
 
+class _Loads:
+    """The number of addresses on each node, and the nodes sorted by that number, then by name."""
+
+    def __init__(self, counts: Mapping[str, int]) -> None:
+        self.of = dict(counts)
+        self.emptiest_first = sorted(counts, key=self._rank_as_target)
+        self.fullest_first = sorted(counts, key=self._rank_as_source)
+
+    def _rank_as_target(self, node: str) -> tuple[int, str]:
+        return self.of[node], node
+
+    def _rank_as_source(self, node: str) -> tuple[int, str]:
+        return -self.of[node], node
+
+    def add(self, node: str, count: int) -> None:
+        orders = (self.emptiest_first, self._rank_as_target), (self.fullest_first, self._rank_as_source)
+        for order, rank in orders:
+            del order[bisect_left(order, rank(node), key=rank)]
+        self.of[node] += count
+        for order, rank in orders:
+            insort(order, node, key=rank)
+
+    def sort_targets(self, nodes: frozenset[str]) -> Iterable[str]:
+        """Return these nodes, the emptiest first.  Most searches need only that one."""
+        if 16 * len(nodes) < len(self.of):  # a few nodes are sorted sooner than they are found among all
+            return sorted(nodes, key=self._rank_as_target)
+        return filter(nodes.__contains__, self.emptiest_first)
+
+
 _GroupsByNode: TypeAlias = Mapping[str, Mapping[Mobility, list[AddressGroup]]]
 """The groups that each node has, by their mobility."""
 
@@ -49,21 +80,21 @@ def spread_evenly(
     `vips` has the present node and the mobility of each group.  `fixed_counts` is the number of further
     addresses on each node, which cannot move.
     """
-    load = Counter(fixed_counts)
+    counts = Counter(fixed_counts)
     groups_on: dict[str, dict[Mobility, list[AddressGroup]]] = defaultdict(lambda: defaultdict(list))
     for group, (node, mobility) in vips.items():
-        load[node] += mobility.size
+        counts[node] += mobility.size
         groups_on[node][mobility].append(group)
     for mobility in {mobility for _, mobility in vips.values()}:
-        load.update(dict.fromkeys(mobility.nodes, 0))  # empty nodes count, too
+        counts.update(dict.fromkeys(mobility.nodes, 0))  # empty nodes count, too
     sizes = sorted({mobility.size for _, mobility in vips.values()})
-    load = Counter(dict(sorted(load.items())))  # the names decide between equal loads
+    loads = _Loads(counts)
     dead_ends: _DeadEnds = {size: set() for size in sizes}
-    while chain := _find_move_chain(load, groups_on, dead_ends):
+    while chain := _find_move_chain(loads, groups_on, dead_ends):
         for source, mobility, target in chain:
             groups_on[target][mobility].append(groups_on[source][mobility].pop())
-            load[source] -= mobility.size
-            load[target] += mobility.size
+            loads.add(source, -mobility.size)
+            loads.add(target, mobility.size)
             for visited in dead_ends.values():
                 if source in visited or target in visited:  # possible only for groups of another size
                     visited.clear()
@@ -75,26 +106,25 @@ def spread_evenly(
     }
 
 
-def _find_move_chain(load: Mapping[str, int], groups_on: _GroupsByNode, dead_ends: _DeadEnds) -> list[_Hop]:
+def _find_move_chain(loads: _Loads, groups_on: _GroupsByNode, dead_ends: _DeadEnds) -> list[_Hop]:
     """Return a chain of moves from a full node to an emptier one; [] if there is none.
 
-    `load` is the number of addresses on each node.  All groups in a chain have the same size, so that the
-    nodes in its middle keep their load.
+    All groups in a chain have the same size, so that the nodes in its middle keep their load.
     """
-    least = min(load.values(), default=0)
-    for source in sorted(load, key=load.__getitem__, reverse=True):
+    for source in loads.fullest_first:
+        surplus = loads.of[source] - loads.of[loads.emptiest_first[0]]
         for size, dead_end in dead_ends.items():
             # Moving `size` addresses helps only if the two nodes differ by more than that.
-            if load[source] - least > size and source not in dead_end:
+            if surplus > size and source not in dead_end:
                 visited = set(dead_end)
-                if chain := _search_from(source, size, load, groups_on, visited):
+                if chain := _search_from(source, size, loads, groups_on, visited):
                     return chain
                 dead_ends[size] = visited
     return []
 
 
 def _search_from(
-    source: str, size: int, load: Mapping[str, int], groups_on: _GroupsByNode, visited: set[str | Mobility]
+    source: str, size: int, loads: _Loads, groups_on: _GroupsByNode, visited: set[str | Mobility]
 ) -> list[_Hop]:
     """Return the shortest chain from `source` to a node that is empty enough, by breadth-first search."""
     chains: dict[str, list[_Hop]] = {source: []}  # the moves to each reached node, last first
@@ -105,13 +135,10 @@ def _search_from(
             if mobility.size != size or not groups or mobility in visited:
                 continue
             visited.add(mobility)
-            targets = mobility.nodes - visited
-            # `load` is in the order of names already.  A few nodes are sorted sooner than it is searched.
-            by_name = sorted(targets) if 16 * len(targets) < len(load) else filter(targets.__contains__, load)
-            for target in sorted(by_name, key=load.__getitem__):
+            for target in filterfalse(visited.__contains__, loads.sort_targets(mobility.nodes)):
                 chains[target] = [_Hop(node, mobility, target), *chains[node]]
                 queue.append(target)
                 visited.add(target)
-                if load[source] - load[target] > size:
+                if loads.of[source] - loads.of[target] > size:
                     return chains[target]
     return []
