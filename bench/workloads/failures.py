@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from functools import partial
 from ipaddress import IPv4Address
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -86,7 +87,11 @@ def measure_history(nodes: int, source: Path) -> dict[str, Cost]:
 
 
 def measure_lists(count: int) -> dict[str, Cost]:
-    """Replace a tenth of the connections between two scans.  Each port has ten connections."""
+    """Replace a tenth of the connections between two scans.  Each port has ten connections.
+
+    The number of calls grows tenfold, but the time grows more where the set of the connections' hashes
+    outgrows the processor's cache.
+    """
 
     def make_key(number: int) -> bytes:
         client, vip = IPv4Address("100.64.0.1") + number, IPv4Address("10.200.0.1") + number % (count // 10)
@@ -108,10 +113,9 @@ def measure_lists(count: int) -> dict[str, Cost]:
         backups.handle_members([silent, members[1]], 0.0, is_connected=True)
         backups.review(5.0)
         backups.handle_pods({port: {"b"} for port in backups.list_waiting_ports()}, 5.0)
-        replies = [
-            each for due in backups.take_due(5.0 + PROMPT_DELAYS[0]) for each in lists.list_replies(due)
-        ]
-        require(len(replies) >= count, "clients are missing")
+        due = backups.take_due(5.0 + PROMPT_DELAYS[0])
+        replies = chain.from_iterable(map(lists.list_replies, due))  # like the speaker, this keeps none
+        require(sum(1 for _ in replies) >= count, "clients are missing")
 
     return {LISTS: measure_call(share_and_prompt)}
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from array import array
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import batched, chain, compress, islice
 from operator import not_
@@ -25,7 +26,7 @@ class BadList(Exception):
     """Raised by `decode` for an invalid message.  It raises no other exception, and quotes no address."""
 
 
-class VipPort(NamedTuple):
+class VipPort(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """A TCP port of a VIP."""
 
     vip: Annotated[bytes, msgspec.Meta(min_length=4, max_length=16)]
@@ -99,11 +100,11 @@ def list_replies(clients: Clients) -> Iterator[FlowTuple]:
 
 def group(keys: Iterable[bytes]) -> Clients:
     """Return the TCP connections among these keys of the BPF program's tables."""
-    by_port: dict[tuple[bytes, bytes], bytearray] = {}
+    by_port: defaultdict[tuple[bytes, bytes], bytearray] = defaultdict(bytearray)
     for client, vip, client_port, vip_port, protocol in map(FLOW_KEY.unpack, keys):
         if protocol == socket.IPPROTO_TCP:
             address = client[len(IPV4_PREFIX) :] if vip.startswith(IPV4_PREFIX) else client
-            by_port.setdefault((vip, vip_port), bytearray()).extend(address + client_port)
+            by_port[vip, vip_port].extend(address + client_port)
     return {
         VipPort(vip.removeprefix(IPV4_PREFIX), int.from_bytes(port)): bytes(packed)
         for (vip, port), packed in by_port.items()
