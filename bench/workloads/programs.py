@@ -17,7 +17,7 @@ from bench.workloads.workload import Cost, python_in, require
 Starter: TypeAlias = Callable[..., subprocess.Popen[bytes]]
 
 REPEATS: Final = 3
-MOST_CPU_SECONDS: Final = 30
+MOST_CPU_SECONDS: Final = 120
 """A command that needs more is killed, and its row gets a dash."""
 
 
