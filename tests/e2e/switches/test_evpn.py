@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from lab.errors import LabError
 from lab.host import netns
 from lab.switches.capture import Frame, capture
 from lab.switches.managed import block_port
@@ -33,7 +34,13 @@ def wait_until_fabric_has(site: Site, node: str) -> None:
 
 
 def flush_leaf_of(site: Site, node: str) -> None:
-    netns.ip(site.lan.leaf_of(node).netns, *(f"neigh flush to {vip}" for vip in site.vips))
+    for vip in site.vips:
+        try:
+            netns.run("ip", "-n", site.lan.leaf_of(node).netns, "neigh", "flush", "to", vip)
+        except LabError as problem:
+            # `ip` deletes until it finds no entry, but zebra may restore that of another leaf each time.
+            if "Flush not complete" not in str(problem):
+                raise
 
 
 def test_a_stale_cache_is_named_and_bars_no_node_and_the_remedy_works(site: Site) -> None:
