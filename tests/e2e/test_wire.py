@@ -42,13 +42,17 @@ CLAIMS = "arp[14:4] = arp[24:4] or (icmp6 and dst host ff02::1 and ip6[40] = 136
 """Capture filter for frames that announce an address to all hosts, without the client's ARP queries."""
 
 
-@pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
-    """The cluster that the tests share.  Each test leaves it with all nodes and speakers."""
-    with make_cluster(SETTINGS) as made:
+def _run_cluster(settings: ClusterSettings) -> Iterator[Cluster]:
+    with make_cluster(settings) as made:
         trio.run(made.start, lambda _: None)
         trio.run(made.ready)
         yield made
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """The cluster that the tests share.  Each test leaves it with all nodes and speakers."""
+    yield from _run_cluster(SETTINGS)
 
 
 async def test_gossip_is_encrypted_as_in_metallb(cluster: Cluster) -> None:
@@ -186,10 +190,7 @@ def patient_cluster() -> Iterator[Cluster]:
 
     On a slow machine, the start of a speaker alone takes 4 s.
     """
-    with make_cluster(replace(SETTINGS, hiccup_time="10s")) as made:
-        trio.run(made.start, lambda _: None)
-        trio.run(made.ready)
-        yield made
+    yield from _run_cluster(replace(SETTINGS, hiccup_time="10s"))
 
 
 @pytest.mark.alone  # the speaker must be back before its node counts as hung
