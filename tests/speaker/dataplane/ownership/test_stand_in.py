@@ -23,7 +23,7 @@ from tests.speaker import lan
 from tests.speaker.dataplane.on_lan import V4, Prober, arping, ndisc6, three_nodes, wait_for_arp, wait_for_ndp
 from tests.speaker.lan import Station
 from tests.speaker.running import DataPlane
-from tests.tools.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, eventually, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -53,6 +53,20 @@ def verify_neighbours_often(client: Station) -> None:
             client.run("sysctl", "-qw", f"net.{family}.neigh.eth0.{name}={value}")
 
 
+def wait_for_entry(station: Station, sender: Station) -> str:
+    """Return the station's neighbor entry for the VIP, after a ping of `sender` has used it.
+
+    A kernel verifies its entry by unicast, which the stand-in does not receive.  So the entry is FAILED at
+    times, until the next packet causes a broadcast.
+    """
+    for attempt in eventually():
+        with attempt:
+            sender.run("ping", "-c", "1", "-W", "5", V4)
+            entry = station.ip("neighbour", "show", V4)
+            assert "lladdr" in entry
+    return entry
+
+
 def test_a_crash_of_the_speaker_moves_nothing_and_the_end_of_its_node_moves_the_vip(tmp_path: Path) -> None:
     with three_nodes(tmp_path, stand_in_time=300) as (client, nodes):
         mac, before = macs(nodes), nodes["b"].events("took_over")
@@ -65,8 +79,7 @@ def test_a_crash_of_the_speaker_moves_nothing_and_the_end_of_its_node_moves_the_
         pings = client.run("ping", "-i", "0.1", "-c", "60", "-W", "1", V4)
         assert " 0% packet loss" in pings, "the kernel verified its entry several times"
         client.ip("neighbour", "flush", "dev", "eth0")
-        client.run("ping", "-c", "1", "-W", "5", V4)
-        assert mac["a"] in client.ip("neighbour", "show", V4)
+        assert mac["a"] in wait_for_entry(client, sender=client)
         assert arping(client) == {mac["b"]}, "the frame itself comes from b"
         assert ndisc6(client) == mac["a"]
         assert nodes["b"].vip(V4)["stand_in_for"] == "a"
@@ -105,7 +118,7 @@ def test_a_host_behind_a_router_with_proxy_arp_notices_no_crash(tmp_path: Path) 
         assert arping(host) == {router.mac("eth1")}
         nodes["a"].process.kill()
         assert " 0% packet loss" in host.run("ping", "-i", "0.1", "-c", "40", "-W", "1", V4)
-        assert mac["a"] in router.ip("neighbour", "show", V4)
+        assert mac["a"] in wait_for_entry(router, sender=host)
         cut(nodes["a"])
         wait_until(lambda: mac["b"] in router.ip("neighbour", "show", V4))  # the router knows the new owner
         assert " 0% packet loss" in host.run("ping", "-i", "0.1", "-c", "10", "-W", "1", V4)
