@@ -132,8 +132,8 @@ def main(parts: Sequence[str], given: Sequence[str]) -> int:
     if "system" in parts:
         print_slowest_files(notes["seconds"])
     for what in ("with a second lab", "failed"):
-        for test in notes[what]:
-            print(f"{what}: {test}")
+        for test, error in notes[what].items():
+            print(f"{what}: {test}" + (f"\n    {error}" if error else ""))
     counts = [f"{len(notes['passed'].keys() - notes['failed'])} passed"]
     counts += [f"{len(notes[what])} {what}" for what in ("with a second lab", "failed") if notes[what]]
     counts += [f"{count} left out ({why})" for why, count in Counter(notes["skipped"].values()).most_common()]

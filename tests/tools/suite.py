@@ -9,6 +9,8 @@ import os
 import shutil
 import subprocess
 import sys
+import textwrap
+import traceback
 from collections.abc import Generator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -66,6 +68,7 @@ TOGETHER: Final = {
 """Files that share a lab or a server, by the start of their paths.  One worker runs each group."""
 STRICT_PYTHON: Final = (3, 14)
 """The image's Python.  A newer one may deprecate what the pinned libraries use, which must fail no test."""
+MAX_SUMMARY: Final = 400
 GC_THRESHOLD: Final = 50_000
 """Allocations between two garbage collections.  The simulations allocate much, and make few cycles."""
 
@@ -160,7 +163,7 @@ class Notes:
         if self._worker is None:
             self._write("seconds", f"{report.nodeid}::{report.when}", f"{report.duration:.3f}")
             if report.failed:
-                self._write("failed", report.nodeid)
+                self._write("failed", report.nodeid, getattr(report, "error", ""))
                 if getattr(report, "has_no_lab", False):
                     self._write("no lab", report.nodeid)
             elif report.skipped and isinstance(report.longrepr, tuple):
@@ -179,7 +182,18 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     report.has_no_lab = (
         call.when == "setup" and call.excinfo is not None and call.excinfo.errisinstance(LabError)
     )
+    if report.failed and call.excinfo is not None:
+        report.error = _summarize(call.excinfo.value)
     return _without_skip(item.config, report)
+
+
+def _summarize(error: BaseException) -> str:
+    """Return the place and the text of an error in one line.  Of a group, take the first error."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    frames = traceback.extract_tb(error.__traceback__)[-2:]
+    places = " > ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
+    return textwrap.shorten(f"{places}: {type(error).__name__}: {error}", MAX_SUMMARY)
 
 
 @pytest.hookimpl(wrapper=True)

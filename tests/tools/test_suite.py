@@ -72,6 +72,20 @@ def test_any_other_failure_is_final(tmp_path: Path, when: str, error: str) -> No
     assert (status, output.splitlines()[-1]) == (1, "0 passed, 1 failed"), output
 
 
+def test_the_last_lines_name_the_error_inside_a_group(tmp_path: Path) -> None:
+    source = """
+def look(): assert 1 == 2, "no\\nowner"
+def test_it():
+    try: look()
+    except AssertionError as error: raise ExceptionGroup("outer", [ExceptionGroup("inner", [error])])
+"""
+    _, output = run(tmp_path, "test", source)
+    assert output.splitlines()[-3:-1] == [
+        "failed: test_one.py::test_it",
+        "    test_one.py:5 > test_one.py:3: AssertionError: no owner assert 1 == 2",
+    ]
+
+
 @pytest.mark.extended
 def test_a_test_that_runs_alone_is_last_and_the_last_line_counts_omitted_system_tests(tmp_path: Path) -> None:
     source = """
