@@ -33,7 +33,7 @@ CORES: Final = min(len(os.sched_getaffinity(0)), 4)
 PARTS: Final = {
     "test": ("-m", "not system and not extended", "--few-examples", f"-n{CORES}"),
     "extended": ("-m", "not system and (extended or hypothesis)", f"-n{CORES}"),
-    "system": ("-m", "system and not long", f"-n{CORES + 2}"),  # with more, the labs starve each other
+    "system": ("-m", "system and not long", f"-n{CORES + 1}"),  # with more, the labs starve each other
     "long": ("-m", "long", "-n0"),
 }
 """The arguments of pytest for each part."""
