@@ -87,6 +87,8 @@ async def probe(cluster: Cluster, *, quiet: bool = True) -> AsyncIterator[Lab]:
 
     A test that counts lost probes must not be `quiet`.  Its client then takes half of a core.
     """
+    # Otherwise the first speaker may get the client's flows, and keep them after it has handed the VIP over.
+    await cluster.ready()
     addresses = await cluster.addresses()
     vips = tuple(ProbedVip(s, a) for s in cluster.settings.services for a in addresses[s.name])
     prober = Prober(cluster.processes, cluster.lan, vips, quiet=quiet)

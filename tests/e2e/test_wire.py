@@ -45,7 +45,6 @@ CLAIMS = "arp[14:4] = arp[24:4] or (icmp6 and dst host ff02::1 and ip6[40] = 136
 def _run_cluster(settings: ClusterSettings) -> Iterator[Cluster]:
     with make_cluster(settings) as made:
         trio.run(made.start, lambda _: None)
-        trio.run(made.ready)
         yield made
 
 
