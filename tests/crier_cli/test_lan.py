@@ -24,12 +24,11 @@ from typing import Any, Final
 import pytest
 import trio
 
-from allocator.features.page.serve import COUNT_TIMEOUT, MAX_COUNT_SHARE
 from crier_cli.main import main
 from tests.allocator.features.page.browser import BROWSER
 from tests.e2e.probed_cluster import Lab, lost_nothing, open_lab, until_moved
 from tests.tools.other_systems import SYSTEMS, python_on
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
 UNTESTED = "Not tested without --reach-application: whether its UDP ports are open now."
@@ -74,7 +73,7 @@ async def test_crier_and_the_page_show_the_real_owners() -> None:
     async with open_lab(services="web,voice,web6") as lab:
         owners = {address: vip.owners[0] for address, vip in (await lab.runner.steady()).vips.items()}
         victim = next(iter(owners.values()))
-        async for attempt in eventually(ValueError):  # `answers` is empty if the reply to ARP is late
+        async for attempt in eventually():
             with attempt:
                 await _check_healthy(lab, owners)
         lab.cluster.power_off(victim)
@@ -96,8 +95,10 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
         address: [owner] for address, owner in owners.items()
     }
     # Ignore a conflict whose note begins with a node's MAC address: a speaker may not know that address yet.
-    macs = tuple(host.mac for host in lab.cluster.lan.nodes.values())
-    unhealthy = [vip for vip in summary["vips"] if vip["health"] != "ok" and not vip["note"].startswith(macs)]
+    macs = [host.mac for host in lab.cluster.lan.nodes.values()]
+    unhealthy = [
+        vip for vip in summary["vips"] if vip["health"] != "ok" and vip["note"].split()[0] not in macs
+    ]
     assert unhealthy == []
     # Both other speakers reach each node.
     assert all(node["reachable_for"] == node["asked"] == 2 for node in summary["nodes"])
@@ -188,20 +189,19 @@ async def _check_page(lab: Lab, victim: str) -> None:
     directory = lab.cluster.run.directory
     enter = lab.cluster.lan.enter("control-plane").split()
     browser = [*enter, *BROWSER, f"--user-data-dir={directory}/browser"]
-    # On a busy machine, answers may come too late.  After a count that timed out, the next one is late, too.
-    async for attempt in eventually(patience=PATIENCE + COUNT_TIMEOUT / MAX_COUNT_SHARE):
+    async for attempt in eventually():  # on a busy machine, the first answers may take too long
         with attempt:
             # a virtual clock, so that the page has reloaded twice
             dump = await run(*browser, "--virtual-time-budget=7000", "--dump-dom", PAGE)
             text = dump.stdout.decode()
             assert victim in text
-            for address in await lab.prober.state():
-                assert address in text
-            assert re.search(r'data-head="Connections"[^>]*>\d', text), "the nodes that run have counted them"
-            # A failed reload shows an alert.  The console has script errors and violations of the CSP.
-            assert 'role="alert"' not in text, "it could renew itself"
-            complaints = [line for line in dump.stderr.decode().splitlines() if "CONSOLE" in line]
-            assert complaints == [], "neither the policy nor the script has anything to say"
+    for address in await lab.prober.state():
+        assert address in text
+    assert re.search(r'data-head="Connections"[^>]*>\d', text), "the nodes that run have counted them"
+    # The page shows an alert if a reload fails.  The console has script errors and violations of the CSP.
+    assert 'role="alert"' not in text, "it could renew itself"
+    complaints = [line for line in dump.stderr.decode().splitlines() if "CONSOLE" in line]
+    assert complaints == [], "neither the policy nor the script has anything to say"
     picture = directory / "dark.png"
     await run(*browser, f"--screenshot={picture}", "--blink-settings=preferredColorScheme=0", PAGE)  # dark
     assert max(corner(picture.read_bytes())) < 50, "dark is dark"  # the background is nearly black

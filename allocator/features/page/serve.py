@@ -42,8 +42,6 @@ API_TIMEOUT: Final = 0.9 * REQUEST_TIMEOUT
 COUNT_INTERVAL: Final = 15.0
 """Least time in seconds between two counts of connections.  A million of them cost a speaker seconds."""
 COUNT_TIMEOUT: Final = 1.0
-MAX_COUNT_SHARE: Final = 0.01
-"""Part of the time that counting may take."""
 MAX_COUNTED: Final = 64
 """Largest number of nodes whose connections are counted."""
 OPTIONS: Final = ReadOptions(
@@ -181,7 +179,8 @@ class StatusPage:
                     nursery.start_soon(count, speaker)
         finally:
             self._connections = counts
-            self._count_at = began + max(COUNT_INTERVAL, (trio.current_time() - began) / MAX_COUNT_SHARE)
+            # Counting takes at most 1 % of the time.
+            self._count_at = began + max(COUNT_INTERVAL, 100 * (trio.current_time() - began))
 
     async def _read_cluster(self, options: ReadOptions) -> ClusterState:
         reader = ClusterReader(self._api, self._namespace, self._pods)
