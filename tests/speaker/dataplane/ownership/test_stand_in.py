@@ -23,7 +23,7 @@ from tests.speaker import lan
 from tests.speaker.dataplane.on_lan import V4, Prober, arping, ndisc6, three_nodes, wait_for_arp, wait_for_ndp
 from tests.speaker.lan import Station
 from tests.speaker.running import DataPlane
-from tests.tools.waiting import PATIENCE, eventually, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -59,12 +59,12 @@ def wait_for_entry(station: Station, sender: Station) -> str:
     A kernel verifies its entry by unicast, which the stand-in does not receive.  So the entry is FAILED at
     times, until the next packet causes a broadcast.
     """
-    for attempt in eventually():
-        with attempt:
-            sender.run("ping", "-c", "1", "-W", "5", V4)
-            entry = station.ip("neighbour", "show", V4)
-            assert "lladdr" in entry
-    return entry
+
+    def ping_and_read() -> str:
+        sender.run("ping", "-c", "1", "-W", "5", V4)
+        return station.ip("neighbour", "show", V4)
+
+    return wait_until(ping_and_read, lambda entry: "lladdr" in entry)
 
 
 def test_a_crash_of_the_speaker_moves_nothing_and_the_end_of_its_node_moves_the_vip(tmp_path: Path) -> None:
