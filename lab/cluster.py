@@ -343,6 +343,8 @@ class Cluster:
         if self._gateway is not None:
             outside.set_gateway(host, self._gateway)
             await trio.to_thread.run_sync(self.pods.boot, name)
+        elif len(self.lan.nodes) == 2:  # only a gateway's reply tells the peer's death from an own outage
+            outside.set_gateway(host, self.lan.control_plane)
         plugin = self.settings.plugin
         if self.settings.bpffs or plugin is not None:
             await self._mount_bpffs(name)

@@ -15,7 +15,7 @@ from typing import Final
 from speaker.settings import Settings
 
 PREFIX: Final = "crier-"
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+BOOT_ID_FILE: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 def _short_hash(text: str) -> str:
@@ -40,7 +40,7 @@ class Installation:
         network = os.stat("/proc/thread-self/ns/net").st_ino
         return cls(
             PREFIX + _short_hash(f"{settings.namespace}/{settings.lb_class}"),
-            _short_hash(f"{_BOOT_ID.read_text(encoding='ascii')} {network}"),
+            _short_hash(f"{BOOT_ID_FILE.read_text(encoding='ascii')} {network}"),
             settings.state_dir,
             settings.bpffs_dir,
         )

@@ -37,6 +37,7 @@ from speaker.features.persistence.kernel.layout import FLOW_KEY
 from speaker.features.waiting_clients import lists
 from speaker.features.waiting_clients.backups import PROMPT_DELAYS, Backups
 from speaker.features.waiting_clients.sharing import Sharing
+from speaker.ipc.absences import Absence, NodeState
 from speaker.ipc.messages import MemberStatus
 from tests.speaker.controlplane import builders
 from tests.speaker.controlplane.bgp.builders import ad, peer
@@ -100,18 +101,16 @@ def measure_lists(count: int) -> dict[str, Cost]:
 
     keys = [make_key(number) for number in range(2 * count)]
     members = [MemberStatus(name, "", 0, "alive", reachable=True, start_id=1) for name in "ab"]
-    silent = MemberStatus("a", "", 0, "dead", reachable=False, down=True, start_id=1)
 
     def share_and_prompt() -> None:
-        sharing, backups = Sharing("a"), Backups("b", 5.0)
+        sharing, backups = Sharing("a"), Backups("b")
         sharing.handle_members(members, {"b"})
-        backups.handle_members(members, 0.0, is_connected=True)
+        backups.handle_members(members, ())
         for first in range(0, count, count // 10):
             for _, update in sharing.end_scan(lists.scan(keys[first : first + count], sharing.begin_scan())):
                 decoded = lists.decode(lists.encode(update))
                 require(isinstance(decoded, lists.Update) and backups.handle_update(decoded), "it is refused")
-        backups.handle_members([silent, members[1]], 0.0, is_connected=True)
-        backups.review(5.0)
+        backups.handle_members(members, [Absence("a", NodeState.DEAD, is_overdue=True)])
         backups.handle_pods({port: {"b"} for port in backups.list_waiting_ports()}, 5.0)
         due = backups.take_due(5.0 + PROMPT_DELAYS[0])
         replies = chain.from_iterable(map(lists.list_replies, due))  # like the speaker, this keeps none

@@ -352,6 +352,7 @@ class ControlPlane:
                 self._handle_members()
             case DataPlaneHealth():
                 self._failures.adopt(message.failures)
+                self.sender.send_absent_nodes()  # this report is regular, and a broken watch gives no event
             case NodeAddresses():
                 self.bgp.knows_own_addresses = False
                 if self.bgp.needs_own_addresses:
@@ -386,6 +387,7 @@ class ControlPlane:
 
     def _handle_members(self) -> None:
         self._syn_rounds.handle_members()
+        self.sender.send_absent_nodes()
         self.reporter.handle_owners()
         self._publish_node_facts()
         self.features.notify(lambda feature: feature.handle_members())

@@ -19,7 +19,7 @@ from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.node_facts.collect import FactCollector
 from speaker.controlplane.planner import Planner
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import DesiredState, Seeds
+from speaker.ipc.messages import AbsentNodes, DesiredState, Seeds
 
 log = logs.get(__name__)
 
@@ -35,7 +35,7 @@ class StateSender:
         bgp: BgpController,
         facts: FactCollector,
         *,
-        send: Callable[[DesiredState | Seeds], None],
+        send: Callable[[DesiredState | Seeds | AbsentNodes], None],
         on_sent: Callable[[], None],
         planned_moves: bool,
     ) -> None:
@@ -43,6 +43,7 @@ class StateSender:
         self._dataplane, self._watches, self._planner, self._bgp = dataplane, watches, planner, bgp
         self._facts, self._send, self._on_sent = facts, send, on_sent
         self._seeds = Seeds(())
+        self._absent_nodes: AbsentNodes | None = None
         self.generation = dataplane.hello.generation
         self.desired_state: DesiredState | None = None
         """The last one sent.  While it is None, the data plane uses that of an earlier control plane."""
@@ -106,6 +107,18 @@ class StateSender:
         """
         if self.desired_state is not None and self._bgp.bfd_peers != self.desired_state.bfd:
             self.send_desired_state()
+
+    def send_absent_nodes(self) -> None:
+        """Tell the data plane what Kubernetes says about the missing nodes, if that has changed."""
+        absent, nodes = {each.node for each in self._dataplane.absences}, self._watches.nodes
+        if not absent or not nodes.synced:
+            return
+        ready = (name for name in absent if name in nodes.objects and nodes.objects[name].ready)
+        deleted = frozenset(name for name in absent if name not in nodes.objects)
+        message = AbsentNodes(frozenset(ready if self._watches.is_current else ()), deleted)
+        if message != self._absent_nodes:
+            self._absent_nodes = message
+            self._send(message)
 
     def send_seeds(self) -> None:
         """Send the addresses of the other speakers, which gossip joins, if they have changed."""

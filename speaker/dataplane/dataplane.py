@@ -26,6 +26,7 @@ from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from memberlist import Config, Event, Node
 from speaker.dataplane import bfd
+from speaker.dataplane.boot_id import read_boot_id
 from speaker.dataplane.dataplane_core import DataPlaneCore
 from speaker.dataplane.desired_state import DecodedState, DesiredStateDecoder
 from speaker.dataplane.effects import (
@@ -73,6 +74,7 @@ from speaker.dataplane.precise_wakeup import PreciseWakeup
 from speaker.dataplane.reports.snapshots import StatusReports
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.messages import (
+    AbsentNodes,
     AskForTests,
     AskLan,
     ConnectionRules,
@@ -86,6 +88,7 @@ from speaker.ipc.messages import (
     PublishProfile,
     PublishVerdicts,
     Seeds,
+    SignsOfLife,
     Successors,
 )
 
@@ -116,7 +119,7 @@ class DataPlane:
         self.gossip = self._make_gossip(config) if config is not None else None
         look_up = self.gossip.node if self.gossip is not None else None
         self.core = core = DataPlaneCore(settings, look_up, trio.current_time(), random.SystemRandom())
-        self.ownership, core.started_at = core.ownership, int(time.time())
+        self.ownership, core.started_at, core.boot_id = core.ownership, int(time.time()), read_boot_id()
         if config is not None:
             core.own.gossip_address = (config.advertise or config.bind)[0]
         self.pings = KernelPings()
@@ -144,6 +147,7 @@ class DataPlane:
             monitor=core.self_checks.monitor,
             macs=self._macs,
             silences=core.peers.away_nodes.silences,
+            absences=core.absences,
             boundaries=[feature.boundary for feature in features],
         )
         self.relay = Relay(self.gossip, self.reports.outbox.add_event) if self.gossip is not None else None
@@ -198,6 +202,12 @@ class DataPlane:
                 self._perform(self.core.peer_protocol.ask_for_tests(message))
             case PeersWithoutPath(nodes):
                 self._perform(self.core.set_peers_without_path(nodes))
+            case AbsentNodes():
+                self.core.absences.handle_kubernetes(message)
+                self._wake_tasks()
+            case SignsOfLife(nodes):
+                self.core.absences.handle_signs_of_life(nodes)
+                self._wake_tasks()
 
     def _update_metadata(
         self, message: KubeProxyState | PublishBid | PublishProfile | ConnectionRules, now: float
@@ -284,7 +294,7 @@ class DataPlane:
             self._perform(self.core.handle_vip_frame(vip, sender, use, now))
 
     def _on_node_replied(self, address: bytes, mac: bytes, interface: str) -> None:
-        """Handle the reply to a self-check's *control*, a request for another node's own address."""
+        """Handle the reply to a request for another node's own address, or for a gateway."""
         self.core.handle_control_reply(Target(address, mac), interface)
 
     def _on_node_addresses(self, addresses: Mapping[str, str]) -> None:

@@ -1,7 +1,8 @@
 """Makes all decisions of the data plane.  Does no I/O.
 
-It connects `Peers` (which nodes work), `Ownership` (which speaker responds for a VIP) and `SelfChecks` (who
-really replies).  `dataplane.py` drives it with sockets and the clock, and the tests with a virtual LAN.
+It connects `Peers` (which nodes work), `Absences` (what has become of the others), `Ownership` (which speaker
+responds for a VIP) and `SelfChecks` (who really replies).  `dataplane.py` drives it with sockets and the
+clock, and the tests with a virtual LAN.
 
 A method that returns `Effects` is a generator of instructions for I/O.  The driver performs each before it
 takes the next, so the gratuitous ARP of a failover leaves before the core does its bookkeeping.  At a
@@ -54,11 +55,11 @@ from speaker.dataplane.effects import (
     SetPingedAddresses,
     Snapshot,
 )
+from speaker.dataplane.l2.budget import FrameKind
 from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.link_hiccups import LinkHiccups
-from speaker.dataplane.own_network import OwnNetwork
 from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.ownership.all_vips import BATCH_SIZE, Ownership
 from speaker.dataplane.ownership.effects import (
@@ -75,6 +76,7 @@ from speaker.dataplane.ownership.pauses import Pauses
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.timers import AT_ONCE
 from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.absences import Absences
 from speaker.dataplane.peers.failover_time import FailoverTimes
 from speaker.dataplane.peers.neighbor_refresh import NeighborRefresh
 from speaker.dataplane.peers.pinger import PingReply, Target
@@ -86,6 +88,7 @@ from speaker.dataplane.reminders import Reminders
 from speaker.dataplane.self_check.monitor import Query
 from speaker.dataplane.self_check.rounds import SelfChecks
 from speaker.dataplane.settings import DataPlaneSettings
+from speaker.ipc.absences import OwnSide
 from speaker.ipc.connectivity import LARGE
 from speaker.ipc.messages import MAX_WATCHED, ConnectionRules, FailoverTime, KubeProxyState, MedBid, Vip
 from speaker.ipc.verdicts import NodeVerdict
@@ -119,17 +122,6 @@ class DataPlaneCore:
         self._settings, self._has_gossip = settings, look_up is not None
         self.desired = DecodedState()
         self.takeover_wait = TakeoverWait(me, settings.hiccup_time)
-        self.ownership = Ownership(
-            me,
-            has_gossip=self._has_gossip,
-            policy=settings.conflict_policy,
-            probe_time=settings.probe_time,
-            pauses=Pauses(self.takeover_wait, settings.connection_wait),
-        )
-        self.failover = FailoverTimes(settings.failover_time, self.ownership.has_vips)
-        self.own = OwnState(
-            LinkHiccups(self.takeover_wait, partial(self.ownership.list_successors, me)), OwnNetwork(me)
-        )
         self.peers = Peers(
             me,
             look_up or (lambda _: None),
@@ -137,10 +129,20 @@ class DataPlaneCore:
             self.takeover_wait,
             balances=settings.balance,
         )
-        self.peer_protocol = PeerProtocol(self.ownership, self.peers)
         # `rng` may cost a system call for each number, and the self-checks shuffle all VIPs.
         seed = rng.getrandbits(64)
         fast_rng, self._start_id = random.Random(seed), seed >> 32
+        self.absences = Absences(me, settings.connection_wait, self.peers.away_nodes, random.Random(seed))
+        self.ownership = Ownership(
+            me,
+            has_gossip=self._has_gossip,
+            policy=settings.conflict_policy,
+            probe_time=settings.probe_time,
+            pauses=Pauses(self.takeover_wait, self.absences),
+        )
+        self.failover = FailoverTimes(settings.failover_time, self.ownership.has_vips)
+        self.own = OwnState(LinkHiccups(self.takeover_wait, partial(self.ownership.list_successors, me)))
+        self.peer_protocol = PeerProtocol(self.ownership, self.peers)
         self.self_checks = SelfChecks(
             self.ownership,
             self.peers,
@@ -154,11 +156,16 @@ class DataPlaneCore:
         self._neighbor_refresh = NeighborRefresh(self.ownership.budget)
         self.started_at = 0
         """Unix time of this speaker's start, which the driver sets."""
+        self.boot_id = 0
+        """The ID of this node's boot, which the driver sets."""
         self.leaves_gossip = False
         """True if the driver must announce that this member leaves."""
         self._handled_view = self.peers.view
         """The last *view*, a snapshot of which nodes work, that `_handle_new_view` has handled."""
         self._pinged_addresses: frozenset[bytes] = frozenset()
+        self._filtered_addresses: frozenset[bytes] = frozenset()
+        """The addresses of nodes and gateways whose ARP replies pass the packet filter."""
+        self._reported_side = OwnSide.CONNECTED
         self._next_generation = 0
         """The serial number of the desired state, the control plane's list of VIPs, that is being applied."""
         self._reported_decisions = 0
@@ -175,7 +182,7 @@ class DataPlaneCore:
             return AT_ONCE
         return min(
             self.ownership.frame_count_due_at,
-            self.own.network.due_at,
+            self.absences.next_deadline(),
             self.peers.away_nodes.next_deadline(),
             self.reboots.next_deadline(),
             self.peers.flapping.due_at,
@@ -189,8 +196,8 @@ class DataPlaneCore:
 
     def tick(self, now: float) -> Effects:
         """Do the work that is due.  Measurements come first, so that `Ownership` decides with the newest."""
-        if now >= min(self.ownership.frame_count_due_at, self.own.network.due_at):
-            yield from self._read_frame_counter(now)
+        if now >= self.ownership.frame_count_due_at:
+            yield Command.READ_FRAME_COUNTER
         yield from self._ping_nodes(now)
         if now >= min(self.peers.flapping.due_at, self.peers.doubts.next_deadline()):
             yield from self._refresh_peers(now)
@@ -200,6 +207,8 @@ class DataPlaneCore:
             yield from self._publish_metadata(now)
         if now >= self._reminders.due_at and self._reminders.take_due(self.peers.view):
             self.ownership.announce_all(Series.REMINDER)
+        if now >= self.absences.next_deadline():
+            yield from self._review_absences(now)
         if now >= self.ownership.next_deadline():
             yield from self._emit(self.ownership.tick(now), now)
         if now >= self.reboots.next_deadline():
@@ -207,18 +216,19 @@ class DataPlaneCore:
         if now >= self.self_checks.next_round_at:
             yield from self._run_self_checks(now)
 
-    def _read_frame_counter(self, now: float) -> Effects:
-        """Find out whether the LAN still reaches this node.  If it is quiet, ask it for a frame."""
-        network = self.own.network
-        was_connected, is_due = network.is_connected, now >= network.due_at
-        yield Command.READ_FRAME_COUNTER
-        if network.is_connected != was_connected:
-            self.ownership.pauses.set_connected(now, is_connected=network.is_connected)
-            yield Snapshot.MEMBERS
-        if is_due and network.is_quiet:
-            for gateway in self.own.interfaces.default_gateways:
-                if interface := self.own.interfaces.subnets.find_interface(gateway):
-                    yield ResolveNode(Target(gateway, b""), frozenset({interface}))
+    def _review_absences(self, now: float) -> Effects:
+        """Draw the conclusions about the missing nodes, and send the questions of the next round."""
+        yield Command.READ_PING_REPLIES
+        pings = self.absences.tick(now)
+        yield from self._report_absences(now)
+        yield from self._update_pinged_addresses()
+        yield from self._update_packet_filter()
+        yield from pings
+        for gateway in self.absences.roll_call.asked_gateways if pings else ():
+            # By ARP or NDP, because a router may drop pings.  The request cannot wait for the budget.
+            if interface := self.own.interfaces.subnets.find_interface(gateway):
+                self.ownership.budget.spend(FrameKind.REQUEST, now)
+                yield ResolveNode(Target(gateway, b""), frozenset({interface}))
 
     def _ping_nodes(self, now: float) -> Effects:
         """Send the pings that are due to nodes whose speaker is silent, and act on the results."""
@@ -228,6 +238,8 @@ class DataPlaneCore:
         yield from self._apply_member_changes(now)
         if is_due:
             yield from self._update_pinged_addresses()  # after the takeover, which must not wait
+            if self.peers.away_nodes.has_silent_suspect:
+                self.absences.request_roll_call(now)
 
     def _check_for_reboots(self, now: float) -> Effects:
         for name, reboots in self.reboots.list_changes(self.peers.view):
@@ -244,10 +256,8 @@ class DataPlaneCore:
             yield from self._publish_metadata(now)
         if self.self_checks.finish_requests(now):  # a self-check that was asked for has its result
             yield Snapshot.VIP_CHANGES
-        filtered = self.self_checks.control_addresses
         queries = self.self_checks.choose_queries(self.own.interfaces.subnets, now)
-        if self.self_checks.control_addresses != filtered:  # first, or the filter would drop the replies
-            yield SetPacketFilter(self.desired.blocks, self.self_checks.control_addresses)
+        yield from self._update_packet_filter()  # first, or the filter would drop the replies
         yield from map(SendSelfCheck, queries)
         # Also ask for some nodes' own addresses.  If these get no reply either, the VIP is not at fault.
         controls = [ResolveNode(node, query.interfaces) for query in queries for node in query.control]
@@ -278,7 +288,7 @@ class DataPlaneCore:
         has_same_blocks = state.has_same_blocks_as(self.desired)
         self.desired, self.peer_protocol.vip_text_by_bytes = state, state.vip_text_by_bytes
         if not has_same_blocks:  # the packet filter passes VIPs in blocks of 8 addresses
-            yield SetPacketFilter(state.blocks, self.self_checks.control_addresses)
+            yield SetPacketFilter(state.blocks, self._filtered_addresses)
         if state.node_count:  # without Kubernetes, only gossip shows the candidates
             self.ownership.trust_candidates()
         # The metadata lists the networks of VIPs on which this node has no working interface.  While the VIPs
@@ -439,9 +449,12 @@ class DataPlaneCore:
 
     def handle_ping_reply(self, target: Target, interface: str, reply: PingReply = PingReply.ECHO) -> None:
         self.peers.away_nodes.handle_reply(target, interface, reply)
+        self.absences.handle_reply(target.address)
 
     def handle_control_reply(self, target: Target, interface: str) -> None:
+        """Handle the ARP or NDP reply of a node or a gateway."""
         self.self_checks.monitor.handle_control_reply(target, interface)
+        self.absences.roll_call.handle_gateway_reply(target.address)
 
     def handle_self_check_sent(self, query: Query, now: float) -> None:
         self.self_checks.monitor.note_query_sent(query, now)
@@ -449,8 +462,6 @@ class DataPlaneCore:
     def handle_frame_count(self, frames: int, now: float) -> None:
         """Handle the count of received frames.  If it stalls after a peer's loss, this node seems cut off."""
         self.ownership.handle_frame_count(frames, now)
-        if now >= self.own.network.due_at:
-            self.own.network.handle_frame_count(frames, now)
 
     def set_node_addresses(
         self, addresses: Mapping[str, str], now: float, *, has_lost_gossip_address: bool = False
@@ -468,6 +479,8 @@ class DataPlaneCore:
 
     def set_links(self, interfaces: LinkState, now: float) -> Effects:
         self.own.interfaces = self.peers.interfaces = interfaces
+        gateways = filter(interfaces.subnets.find_interface, interfaces.default_gateways)
+        self.absences.roll_call.set_gateways(tuple(gateways))
         yield from self._publish_metadata(now)
         yield from self._emit(self.ownership.update_subnets(interfaces.subnets, now), now)
 
@@ -487,6 +500,7 @@ class DataPlaneCore:
             cut_off=self.self_checks.own_node.cut_off_networks,
             start_id=self._start_id,
             started_at=self.started_at,
+            boot_id=self.boot_id,
         )
         self.peers.own_link_hiccups = self.own.link_hiccups.given_up
         if metadata != self.own.metadata:
@@ -562,8 +576,8 @@ class DataPlaneCore:
         """Adapt to a new view of the peers.  This takes 0.3 ms, so it comes after the gratuitous ARP."""
         before, view = self._handled_view, self.peers.view
         self._handled_view = view
-        self.own.network.handle_view(view, now)
-        self.ownership.pauses.set_connected(now, is_connected=self.own.network.is_connected)
+        self.absences.handle_view(view, now)
+        yield from self._report_absences(now)
         yield from self._report_failover_time()
         if view.macs is not before.macs:
             yield SetMemberMacs(view.macs.values())  # to tell speakers' frames from those of other hosts
@@ -575,8 +589,22 @@ class DataPlaneCore:
         for name in sorted(view.away - before.away):  # a switch may drop the replies of the stand-in
             self.self_checks.check_vip_of_away_node(name, now)
 
+    def _report_absences(self, now: float) -> Effects:
+        changed, side = self.absences.take_changed(), self.absences.roll_call.side
+        if changed or side is not self._reported_side:
+            self._reported_side = side
+            self.ownership.pauses.handle_absences(changed, now, is_connected=side is OwnSide.CONNECTED)
+            yield Snapshot.MEMBERS
+
+    def _update_packet_filter(self) -> Effects:
+        addresses = self.self_checks.control_addresses.union(self.absences.roll_call.asked_gateways)
+        if addresses != self._filtered_addresses:
+            self._filtered_addresses = addresses
+            yield SetPacketFilter(self.desired.blocks, addresses)
+
     def _update_pinged_addresses(self) -> Effects:
-        if (pinged := self.peers.away_nodes.pinged_addresses) != self._pinged_addresses:
+        pinged = self.peers.away_nodes.pinged_addresses | self.absences.pinged_addresses
+        if pinged != self._pinged_addresses:
             self._pinged_addresses = pinged
             yield SetPingedAddresses(pinged)
 

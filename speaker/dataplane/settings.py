@@ -29,7 +29,7 @@ class DataPlaneSettings(msgspec.Struct, frozen=True):
     hiccup_time: float = 0.0
     """For how long a node's silence causes only steps that can be undone."""
     connection_wait: float = 0.0
-    """For how long a silent node may only have paused, so that its VIPs return."""
+    """For how long a silent node may only have paused."""
 
     @classmethod
     def from_flags(cls, flags: Settings) -> DataPlaneSettings:

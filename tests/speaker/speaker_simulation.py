@@ -70,6 +70,7 @@ SEGMENTS: Final = 4
 LAN: Final = parse_subnets(("172.16.0.0/12", "192.0.2.0/24", "2001:db8::/64"))
 """The subnets on eth0: that of the nodes' own addresses, and those of the VIPs."""
 (GOSSIP_SUBNET,) = parse_subnets(("10.0.0.0/16",))
+GATEWAY: Final = ip_to_bytes("172.31.255.254")
 BPF_LOADING: Final = ConnectionRules(ready=False, keeps=False, spreads=False)
 BPF_READY: Final = ConnectionRules(ready=True, keeps=True, spreads=False)
 BPF_OFF: Final = ConnectionRules(ready=True, keeps=False, spreads=False)
@@ -87,6 +88,7 @@ class Speaker(Delegate):
         """None until gossip is open."""
         rng = random.Random(f"{simulation.seed} {self.name} {simulation.now}")
         self.core = DataPlaneCore(settings, self._look_up, simulation.now, rng)
+        self.core.boot_id = simulation.boot_ids[self.name]
         self.ownership, self.peers = self.core.ownership, self.core.peers
         self.metadata = b""
         self.reached = self.stops = self.must_leave = False
@@ -157,6 +159,7 @@ class SpeakerSimulation(Simulation):
         """Seconds from the start of a speaker until its BPF program is ready."""
         self.dead_nodes: set[str] = set()
         """Nodes without power."""
+        self.boot_ids = {f"n{number}": 1 for number in range(size)}
         self.leaving: frozenset[str] = frozenset()
         """Nodes that the API describes as leaving."""
         self.sides: tuple[frozenset[str], ...] = (frozenset(f"n{number}" for number in range(size)),)
@@ -241,6 +244,7 @@ class SpeakerSimulation(Simulation):
 
     def power_off(self, name: str) -> None:
         self.dead_nodes.add(name)
+        self.boot_ids[name] += 1
         super().crash(name)
         self._look()
 
@@ -422,7 +426,7 @@ class SpeakerSimulation(Simulation):
             links=frozenset() if fault is Serving.INTERFACE_MISSING else eth0,
         )
         link = Link(2, "eth0", _mac(name), arp=True, ndp=True, carrier=bool(subnets.working))
-        return LinkState((link,), subnets)
+        return LinkState((link,), subnets, default_gateways=(GATEWAY,))
 
     def _describe_node(self, speaker: Speaker) -> None:
         """Tell a speaker the state of its interface and of kube-proxy."""
@@ -522,6 +526,8 @@ class SpeakerSimulation(Simulation):
                 self._ping_node(speaker, target)
             case CheckPort():
                 self._check_port(speaker, effect)
+            case ResolveNode(target) if target.address == GATEWAY:
+                self._ask_gateway(speaker, target)
             case ResolveNode(target):
                 self._send_control(speaker, target)
             case SendSelfCheck(query):
@@ -582,6 +588,12 @@ class SpeakerSimulation(Simulation):
             self._count_frames(name)
             if self._passes(name, me) and target.address in speaker.control_addresses:
                 self.at(self._delay(), partial(speaker.core.handle_control_reply, target, "eth0"))
+
+    def _ask_gateway(self, speaker: Speaker, target: Target) -> None:
+        """Let the gateway reply.  Each side of a partition reaches one."""
+        self._count_frames(speaker.name)
+        if speaker.name not in self.unplugged and target.address in speaker.control_addresses:
+            speaker.core.handle_control_reply(target, "eth0")
 
     def _count_frames(self, sender: str, count: int = 1) -> None:
         self.arp_frames += [(sender, self.now)] * count

@@ -1,18 +1,17 @@
-"""Tells a node's pause from its death or reboot, so that its VIPs return after a pause.  Does no I/O.
+"""Decides which VIPs return to their node after a pause.  Does no I/O.
 
 A takeover from a silent node is *temporary* while that node may only have paused.  For example, node-1 has a
 VIP, and stands still for 4 s:
 
     0.1 s   node-2 takes the VIP over.  The annotation `crier.dev/node` goes on naming node-1.
-    4 s     node-1 is back, and its speaker is the same process as before.
+    4 s     node-1 is back, and has not rebooted.
     5 s     node-2 hands the VIP back.  Connection persistence keeps the connections of both nodes.
 
 The VIP stays on node-2 instead, and the annotation follows, if node-1
 
 1. has rebooted, or has announced its stop;
 2. or the return would reset connections.  Such a takeover has waited out the hiccup;
-3. is silent for `--connection-wait`.  The time counts only while this speaker is connected
-   (`own_network.py`), and starts again after an outage of its own;
+3. is overdue: its absence has lasted for `--connection-wait` (`peers/absences.py`);
 4. keeps failing: it has already failed `MAX_PAUSES` times in the last `PAUSE_MEMORY` seconds;
 5. or the return would break sessions.
 
@@ -30,14 +29,13 @@ from typing import Final
 from msgspec import Struct
 
 from crier.ops.dicts import put_as_newest
-from memberlist import Node
-from speaker.dataplane.l2.carrier import SETTLE_TIME
 from speaker.dataplane.ownership.partitions import MAX_NODES
 from speaker.dataplane.ownership.timers import NEVER, TimerQueue
-from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.absences import Absences
 from speaker.dataplane.peers.peer import Peer
 from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.dataplane.peers.view import PeerView
+from speaker.ipc.absences import NodeState
 from speaker.ipc.messages import Vip
 
 RETURN_DELAY: Final = 1.0
@@ -48,20 +46,19 @@ RETURN_TIMEOUT: Final = 10.0
 """Seconds after which a node that is back, but cannot take its VIPs, has lost them."""
 MAX_PAUSES: Final = 3
 PAUSE_MEMORY: Final = 600.0
+_NO_RETURN: Final = {NodeState.REBOOTED, NodeState.UNWATCHED, NodeState.REMOVED}
 
 
 class Pause(Struct):
     """The time in which a node is missing, and the first seconds after it."""
 
     began: float
-    start_id: int
-    """Identifies the process of the node's speaker."""
     failed_before: AbstractSet[int]
     """The networks in which the node had no working interface even before."""
     had_own_outage: bool
     keeps_failing: bool
     is_long: bool = False
-    """True if it has lasted for `--connection-wait`."""
+    """True if the node was overdue."""
     back_since: float = NEVER
     is_over: bool = False
     """True if the node's VIPs can return now."""
@@ -78,13 +75,12 @@ class Pause(Struct):
 class Pauses:
     """Follows the peers that may only have paused."""
 
-    def __init__(self, wait: TakeoverWait, connection_wait: float) -> None:
-        self._wait, self._connection_wait = wait, connection_wait
+    def __init__(self, wait: TakeoverWait, absences: Absences | None = None) -> None:
+        self._wait, self._absences = wait, absences
         self._pauses: dict[str, Pause] = {}
         self._began_at: dict[str, tuple[float, ...]] = {}
         """When the last pauses of each node began.  The node that has paused last stands last."""
-        self._connected_since = 0.0
-        """`NEVER` while this speaker is not connected."""
+        self._is_connected = True
         self._timers = TimerQueue()
 
     def find(self, node: str) -> Pause | None:
@@ -93,12 +89,12 @@ class Pauses:
     def next_deadline(self) -> float:
         return self._timers.next_deadline()
 
-    def set_connected(self, now: float, *, is_connected: bool) -> None:
-        """Stop or restart all clocks.  A silence during an outage of this node is not the peer's fault."""
-        if is_connected == (self._connected_since < NEVER):
-            return
-        self._connected_since = now if is_connected else NEVER
-        for name, pause in self._pauses.items():
+    def handle_absences(self, changed: AbstractSet[str], now: float, *, is_connected: bool) -> None:
+        """Note whose absence has changed.  A silence during an own outage is not the peer's fault."""
+        for name in changed & self._pauses.keys():
+            self._timers.set(name, now)
+        has_just_failed, self._is_connected = self._is_connected and not is_connected, is_connected
+        for name, pause in self._pauses.items() if has_just_failed else ():
             if pause.back_since == NEVER and not pause.is_long:
                 pause.had_own_outage = True
                 self._began_at[name] = tuple(at for at in self._began_at.get(name, ()) if at != pause.began)
@@ -122,17 +118,14 @@ class Pauses:
         member = peers.members.get(name) or before.members.get(name)
         if member is None or Peer.of(member).has_announced_stop:
             return
-        is_connected = self._connected_since < NEVER
         recent = tuple(at for at in self._began_at.get(name, ()) if now < at + PAUSE_MEMORY)
-        began_at = (*recent, now)[-MAX_PAUSES:] if is_connected else recent
+        began_at = (*recent, now)[-MAX_PAUSES:] if self._is_connected else recent
         put_as_newest(self._began_at, name, began_at, MAX_NODES)
         if self._keeps_connections(name):
-            start_id = _read_start_id(before.members.get(name) or member)
             pause = Pause(
                 now,
-                start_id,
                 _list_failed(name, before),
-                had_own_outage=not is_connected,
+                had_own_outage=not self._is_connected,
                 keeps_failing=len(recent) >= MAX_PAUSES,
             )
             put_as_newest(self._pauses, name, pause, MAX_NODES)
@@ -148,25 +141,19 @@ class Pauses:
             if (pause := self._pauses.get(name)) is None:
                 continue
             before = pause.is_long, pause.is_over
-            if pause.back_since == NEVER:
-                self._time_silence(name, pause, peers, now)
-            else:
+            absence = self._absences.find(name) if self._absences is not None else None
+            pause.is_long |= absence is not None and absence.is_overdue
+            if absence is None or absence.state in _NO_RETURN:
+                del self._pauses[name]
+            elif pause.back_since < NEVER:
                 self._time_return(name, pause, peers, now)
             if name not in self._pauses or (pause.is_long, pause.is_over) != before:
                 changed.add(name)
         return changed
 
-    def _time_silence(self, name: str, pause: Pause, peers: PeerView, now: float) -> None:
-        long_at = max(pause.began, self._connected_since) + self._connection_wait
-        if peers.is_reachable(name):  # its link may be back already, and only have to settle
-            long_at += SETTLE_TIME
-        pause.is_long |= now >= long_at
-        if not pause.is_long and long_at < NEVER:
-            self._timers.set(name, long_at)
-
     def _time_return(self, name: str, pause: Pause, peers: PeerView, now: float) -> None:
-        ends_at, member = pause.back_since + RETURN_TIMEOUT, peers.members.get(name)
-        if now >= ends_at or member is None or _read_start_id(member) != pause.start_id:
+        ends_at = pause.back_since + RETURN_TIMEOUT
+        if now >= ends_at or name not in peers.members:
             del self._pauses[name]
         elif now < pause.back_since + RETURN_DELAY:
             self._timers.set(name, pause.back_since + RETURN_DELAY)
@@ -189,7 +176,3 @@ def _falls_silent(name: str, pause: Pause, peers: PeerView) -> bool:
 
 def _list_failed(name: str, peers: PeerView) -> AbstractSet[int]:
     return peers.unable.get(name, frozenset())
-
-
-def _read_start_id(member: Node) -> int:
-    return member_metadata.decode_or_default(member.meta).start_id

@@ -28,6 +28,7 @@ from speaker.dataplane.l2.routes import Gateway
 from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.state import Owned, Responding, VipState
+from speaker.dataplane.peers.absences import Absences
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
 from speaker.dataplane.peers.silences import SilenceLog
@@ -201,9 +202,10 @@ class StatusReports:
         monitor: VipMonitor,
         macs: MacTable,
         silences: SilenceLog,
+        absences: Absences,
         boundaries: Sequence[Boundary] = (),
     ) -> None:
-        self._silences, self._boundaries = silences, boundaries
+        self._silences, self._absences, self._boundaries = silences, absences, boundaries
         self._own, self._ownership, self._l2, self._gossip, self._bfd = own, ownership, l2, gossip, bfd
         self._node = ownership.me
         self._member_report = MemberReport(ownership.me)
@@ -295,8 +297,9 @@ class StatusReports:
             peers.connectivity,
             shutting_down,
             by_address,
-            self._own.network.is_connected,
+            self._absences.roll_call.side,
             self._silences.list_ages(trio.current_time()),
+            self._absences.list_all(),
         )
 
     async def _addresses(self) -> NodeAddresses:

@@ -36,6 +36,7 @@ from speaker.features.dead_nodes.port_pods import Inputs
 from speaker.features.dead_nodes.status import DetourStatus, choose_rules
 from speaker.features.dead_nodes.timeline import PROBE_INTERVAL, Phase, Timeline, find_forgetting_time
 from speaker.installation import Installation
+from speaker.ipc.messages import SignsOfLife
 from speaker.netfilter_bypass import find_netfilter_use
 
 log = logs.get(__name__)
@@ -51,7 +52,7 @@ class DeadNodeAvoidance(Feature):
 
     def __init__(self, context: Context) -> None:
         self._context, settings = context, context.settings
-        self._timeline = Timeline(settings.node_name, settings.connection_wait)
+        self._timeline = Timeline()
         self._kube_proxy = KubeProxyView(context)
         self._update_due, self._check_due = Wakeup(), Wakeup()
         table = Installation.of(settings).dead_nodes_table
@@ -76,8 +77,7 @@ class DeadNodeAvoidance(Feature):
 
     def handle_members(self) -> None:
         if (dataplane := self._context.dataplane).knows_members:
-            members, now = dataplane.member_statuses, trio.current_time()
-            self._timeline.handle_members(members, now, is_connected=dataplane.is_connected)
+            self._timeline.handle_absences(dataplane.absences)
             if self._timeline.knows_gone_nodes or self._phases:
                 self._update_due.set()
 
@@ -125,9 +125,7 @@ class DeadNodeAvoidance(Feature):
     def _find_next_update(self) -> float:
         """Return the time of the next update, which also renews the table's lease, and repairs it."""
         is_at_rest = self._plan.lingers_since == inf and not self._plan.watched
-        if is_at_rest and not self._kernel.has_table and Phase.RETURNED not in self._phases.values():
-            return inf
-        return min(self._probe_at, self._timeline.find_next_deadline())
+        return inf if is_at_rest and not self._kernel.has_table else self._probe_at
 
     async def _listen(self) -> None:
         try:
@@ -141,13 +139,12 @@ class DeadNodeAvoidance(Feature):
     async def _review_nodes(self) -> bool:
         """Update the phases.  Return True if a further node is gone."""
         await self._listen()
-        cluster, before = self._context.cluster, self._phases
-        phases = self._timeline.review(
-            cluster.nodes.objects,
-            self._plan.list_nodes_with_pods(),
-            trio.current_time(),
-            is_current=cluster.is_current,
-        )
+        nodes, before = self._context.cluster.nodes.objects, self._phases
+        phases = self._timeline.review(nodes, self._plan.list_nodes_with_pods(), trio.current_time())
+        if self._timeline.signs_of_life:
+            self._context.send(SignsOfLife(self._timeline.signs_of_life))
+        if Phase.REBOOTED in phases.values():
+            self._update_due.set()
         living = frozenset().union(*self._timeline.living.values())
         self._is_outdated |= (phases, living) != (before, self._living)
         self._phases, self._living = phases, living
@@ -155,7 +152,7 @@ class DeadNodeAvoidance(Feature):
         if changed and self._plan.ports:
             log.info("gone_nodes_changed", phases={node: each.name.lower() for node, each in changed.items()})
         self._kube_proxy.handle_dead_nodes([node for node, phase in changed.items() if phase is Phase.DEAD])
-        if has_new_node := bool(phases.keys() - before.keys()):
+        if has_new_node := not _select_avoided(phases) <= _select_avoided(before):
             self._probe_at = 0.0
         return has_new_node
 
@@ -175,8 +172,9 @@ class DeadNodeAvoidance(Feature):
         if self._is_outdated or self._kernel.finished or self._plan.lingers_since < forgetting_time:
             self._is_outdated, self._idle_inputs = False, None
             cluster.follow_all_services(is_needed=True)
-            has_dead_node = any(phase.steps.gives_up for phase in self._phases.values())
-            may_redirect = has_dead_node and self._context.settings.avoids_in_cluster
+            has_dead_node = not {Phase.DEAD, Phase.REBOOTED}.isdisjoint(self._phases.values())
+            has_dead_pod = has_dead_node or any(pods.dead for pods in self._plan.ports.values())
+            may_redirect = has_dead_pod and self._context.settings.avoids_in_cluster
             neighbors = await trio.to_thread.run_sync(_read_neighbors) if may_redirect else {}
             inputs, slices = (
                 self._collect_inputs(now, forgetting_time, neighbors),
@@ -233,7 +231,7 @@ class DeadNodeAvoidance(Feature):
             log.warning("dead_nodes_not_avoided", nodes=sorted(self._plan.nodes), reason=problem)
         self._problem = problem
         self._note_written(plan)
-        self._kernel.handle_gone_nodes(self._phases)
+        self._kernel.handle_gone_nodes(_select_avoided(self._phases).union(self._plan.watched.values()))
         await self._send_probes(plan)
 
     def _describe_node(self) -> rules.Node:
@@ -281,6 +279,10 @@ class DeadNodeAvoidance(Feature):
                 takes_effect = not await is_bypassed(self._context)
                 self._report_avoided(self._status.handle_check(takes_effect=takes_effect))
             await trio.sleep(max(PROBE_INTERVAL / 2, CHECK_PAUSE * (trio.current_time() - started_at)))
+
+
+def _select_avoided(phases: Mapping[str, Phase]) -> set[str]:
+    return {node for node, phase in phases.items() if phase.steps.avoids}
 
 
 def _read_neighbors() -> dict[bytes, bytes]:

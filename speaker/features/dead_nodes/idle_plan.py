@@ -16,7 +16,7 @@ from speaker.features.dead_nodes.port_pods import Inputs
 
 
 def is_idle(plan: Plan, inputs: Inputs) -> bool:
-    awaits_decision = bool(plan.ports) and not all(each.steps.gives_up for each in inputs.phases.values())
+    awaits_decision = bool(plan.ports) and any(each.awaits_decision for each in inputs.phases.values())
     return not (awaits_decision or plan.substitutes or any(pods.remaining for pods in plan.ports.values()))
 
 

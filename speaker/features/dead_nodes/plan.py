@@ -123,8 +123,9 @@ def make_plan(inputs: Inputs) -> Plan:
 
 
 def _awaits_decision(plan: Plan, inputs: Inputs, *, has_proxies: bool) -> bool:
-    """Return whether a silence must be measured for a later redirect, or for a Service's next pod."""
-    if all(phase.steps.gives_up for phase in inputs.phases.values()):
+    """Return whether signs of life matter for a later redirect, or for a Service's next pod."""
+    may_be_reused = any(pod.is_lost and not pod.is_dropped for _, pod in _list_gone(plan.ports.values()))
+    if not may_be_reused and not any(phase.awaits_decision for phase in inputs.phases.values()):
         return False
     return has_proxies or any(
         any(_list_addresses(inputs, inputs.services[key.service])) for key in plan.ports
@@ -136,7 +137,9 @@ def _list_gone(ports: Iterable[PortPods]) -> Iterator[tuple[bytes, GonePod]]:
 
 
 def _list_watched(inputs: Inputs, ports: Iterable[PortPods]) -> dict[bytes, str]:
-    watched = {address: pod.node for address, pod in _list_gone(ports) if pod.node in inputs.phases}
+    watched = {
+        address: pod.node for address, pod in _list_gone(ports) if pod.node in inputs.phases or pod.is_lost
+    }
     for node in set(watched.values()):
         watched |= dict.fromkeys(inputs.addresses.get(node, ()), node)
     return watched

@@ -5,7 +5,7 @@ dead, and which of them their EndpointSlices have dropped.
 
 A dropped pod *lingers* for a while, and is then forgotten.  That time begins only when its flows have been
 ended or its node replies.  So the clients of a database's dead primary get their reset when a replica is
-promoted, however late.
+promoted, however late, and also if the primary's node has rebooted meanwhile.
 """
 
 from __future__ import annotations
@@ -24,10 +24,13 @@ from crier.kube.model.pool import PoolIndex
 from crier.kube.model.ready_pods import ReadyPod, ReadyPods
 from crier.kube.model.service import Service
 from crier.net.packets import ip_to_bytes
-from speaker.features.dead_nodes.timeline import Phase
+from speaker.features.dead_nodes.timeline import Fate, Phase
 
 MAX_SIZE: Final = 50_000
 """Limit for the sum over all Services of ports times pods, plus source ranges.  The largest are left out."""
+BOOT_TIME: Final = 50.0
+"""Seconds from a boot within which the kubelet has dropped the former pods, and the speaker runs.  A pod that
+still waits for one of these begins to linger then."""
 _PROTOCOLS: Final = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP, "SCTP": socket.IPPROTO_SCTP}
 
 Backend: TypeAlias = tuple[bytes, int]
@@ -46,13 +49,16 @@ class GonePod(NamedTuple):
     """A pod of a gone node."""
 
     node: str
-    is_former: bool
-    """True if it has been ready ever since a time before its node was dead."""
+    fate: Fate
     has_identity: bool
     """True if a headless Service has listed it."""
     is_dropped: bool = False
     """True if it has stopped being ready in its EndpointSlice."""
     lingers_since: float = inf
+
+    @property
+    def is_lost(self) -> bool:
+        return self.fate in (Fate.LOST, Fate.REUSED)
 
 
 class PortPods(NamedTuple):
@@ -155,7 +161,6 @@ class _Sorter:
         self._inputs, self._node, self._zone = inputs, hash(inputs.node), hash(inputs.zone)
         self._identities = identities
         self._gone_nodes = {hash(name): name for name in inputs.phases}
-        self._steps = {name: phase.steps for name, phase in inputs.phases.items()}
 
     def sort(self, service: Service, slices: Sequence[ReadyPods]) -> Iterator[tuple[PortKey, PortPods]]:
         for port, port_hash in zip(service.ports, array("q", service.port_hashes), strict=True):
@@ -164,40 +169,65 @@ class _Sorter:
                 if port.protocol in _PROTOCOLS and (gone := self._list_gone(key, ready)):
                     yield key, self._choose(_PROTOCOLS[port.protocol], port.port, ready, gone)
 
+    def _find_phase(self, pod: GonePod) -> Phase:
+        return self._inputs.phases.get(pod.node, Phase.RETURNED)
+
     def _list_gone(self, key: PortKey, ready: Mapping[Backend, ReadyPod]) -> dict[Backend, GonePod]:
-        earlier = self._inputs.earlier[key].gone if key in self._inputs.earlier else {}
+        remembered = self._inputs.earlier[key].gone if key in self._inputs.earlier else {}
+        since = self._inputs.forgetting_time
+        earlier = {backend: pod for backend, pod in remembered.items() if pod.lingers_since >= since}
         gone = {}
         for backend, listed in ready.items():
-            if node := self._gone_nodes.get(listed.node):
-                pod = self._describe_ready(backend, node, earlier.get(backend))
-                if pod.is_former or self._steps[node].avoids_new_pods:
-                    gone[backend] = pod
-        has_other_pod = len(gone) < len(ready)
+            if pod := self._describe_ready(backend, listed, earlier.get(backend)):
+                gone[backend] = pod
+        has_other_pod = len(self._select_avoided(gone)) < len(ready)
         for backend, pod in earlier.items():
-            if backend not in ready and pod.lingers_since >= self._inputs.forgetting_time:
-                gone[backend] = self._describe_dropped(pod, has_other_pod=has_other_pod)
+            if backend not in ready:
+                gone[backend] = self._describe_dropped(self._mark(backend, pod), has_other_pod=has_other_pod)
         return gone
 
-    def _describe_ready(self, backend: Backend, node: str, earlier: GonePod | None) -> GonePod:
-        if earlier is None or earlier.is_dropped or earlier.node != node:
-            earlier = GonePod(node, is_former=False, has_identity=False)
-        is_former = earlier.is_former or not self._steps[node].gives_up
-        return GonePod(node, is_former, earlier.has_identity or backend[0] in self._identities)
+    def _describe_ready(self, backend: Backend, listed: ReadyPod, pod: GonePod | None) -> GonePod | None:
+        """Return what to remember of a ready pod, if anything.  `pod`: what the last plan has remembered."""
+        if pod is None or pod.is_dropped or hash(pod.node) != listed.node:
+            if (node := self._gone_nodes.get(listed.node)) is None:
+                return None
+            pod = GonePod(node, Fate.NEW, has_identity=False)
+        pod = self._mark(backend, pod)._replace(
+            has_identity=pod.has_identity or backend[0] in self._identities
+        )
+        may_be_lost = pod.fate is Fate.FORMER and pod.node in self._inputs.phases
+        return pod if pod.is_lost or may_be_lost or self._find_phase(pod).steps.avoids else None
+
+    def _mark(self, backend: Backend, pod: GonePod) -> GonePod:
+        """Let a pod's fate follow its node's phase."""
+        match pod.fate, self._find_phase(pod).steps.marks:
+            case Fate.NEW, Fate.FORMER:
+                pod = pod._replace(fate=Fate.FORMER)
+            case Fate.FORMER, Fate.LOST:
+                pod = pod._replace(fate=Fate.LOST, lingers_since=self._inputs.now + BOOT_TIME)
+        is_reused = pod.fate is Fate.LOST and backend[0] in self._inputs.living
+        return pod._replace(fate=Fate.REUSED) if is_reused else pod
 
     def _describe_dropped(self, pod: GonePod, *, has_other_pod: bool) -> GonePod:
-        phase = self._inputs.phases.get(pod.node)
-        awaits_decision = phase is Phase.SILENT and self._inputs.is_listening
-        awaits_pod = phase is not None and phase.steps.gives_up and not has_other_pod
-        lingers_since = inf if awaits_decision or awaits_pod else min(pod.lingers_since, self._inputs.now)
-        return pod._replace(is_dropped=True, lingers_since=lingers_since)
+        phase, now = self._find_phase(pod), self._inputs.now
+        awaits_decision = phase is Phase.SILENT and self._inputs.is_listening and not pod.is_lost
+        if awaits_decision or (self._is_given_up(pod) and not has_other_pod):
+            return pod._replace(is_dropped=True, lingers_since=inf)
+        lingers_since = now + BOOT_TIME if phase is Phase.BOOTING else now
+        return pod._replace(is_dropped=True, lingers_since=min(pod.lingers_since, lingers_since))
+
+    def _select_avoided(self, gone: Mapping[Backend, GonePod]) -> set[Backend]:
+        """Return the ready pods that are to get no new flows."""
+        ready = ((backend, pod) for backend, pod in gone.items() if not pod.is_dropped)
+        return {backend for backend, pod in ready if pod.is_lost or self._find_phase(pod).steps.avoids}
 
     def _choose(
         self, protocol: int, port: int, ready: Mapping[Backend, ReadyPod], gone: Mapping[Backend, GonePod]
     ) -> PortPods:
-        unwanted = gone.keys() & ready.keys()
+        unwanted = self._select_avoided(gone)
         # The pods of a node that replies may work.  A false alarm must not overload the few others.
         if 2 * len(unwanted) > len(ready):
-            unwanted = {each for each in unwanted if self._steps[gone[each].node].avoids_majority}
+            unwanted = {each for each in unwanted if self._find_phase(gone[each]).steps.avoids_majority}
         remaining = {backend: pod for backend, pod in ready.items() if backend not in unwanted}
         avoided = unwanted.intersection(self._select_near(ready)) | (gone.keys() - ready.keys())
         chosen = tuple(sorted(self._select_near(remaining)))
@@ -205,8 +235,10 @@ class _Sorter:
         return PortPods(protocol, port, gone, tuple(sorted(remaining)), chosen, tuple(sorted(avoided)), dead)
 
     def _is_dead(self, address: bytes, pod: GonePod) -> bool:
-        gives_up = pod.node in self._steps and self._steps[pod.node].gives_up
-        return gives_up and pod.is_former and address not in self._inputs.living
+        return self._is_given_up(pod) and address not in self._inputs.living
+
+    def _is_given_up(self, pod: GonePod) -> bool:
+        return pod.fate is Fate.LOST or (pod.fate is not Fate.NEW and self._find_phase(pod).steps.gives_up)
 
     def _select_near(self, pods: Mapping[Backend, ReadyPod]) -> Iterable[Backend]:
         """Apply the topology hints as kube-proxy does: only if all pods have some, and one is for here."""

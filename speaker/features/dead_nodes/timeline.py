@@ -1,210 +1,200 @@
-"""Decides which nodes are *gone*, and what happens to their pods at which time.  Does no I/O.
+"""Decides what happens to the pods of a *gone* node, which is silent, hangs or reboots.  Does no I/O.
 
-A node is gone for the same reasons for which it loses its VIPs: it is silent, hangs or reboots.  A node that
-only lacks its speaker, as during an upgrade, is not.
+The data plane says what has become of the node (`dataplane/peers/absences.py`).  `_PHASES` maps that to a
+`Phase`, which has the steps.  A node that only lacks its speaker, as during an upgrade, is not gone.
 
-Gossip's word is enough for a step that can be undone.  All others come at one *moment of decision*, after a
-*silence* of `--connection-wait`: a time in which no packet has come from the node or its pods, although this
-node has asked for one (`probes.py`).  A silence counts only while this node's own network surely works.
+This node's own probes (`probes.py`) have a veto, because they take the pods' network, which gossip may not.
+A dead node's pods are given up only after `MIN_LOST_PROBES`.  And each packet from the node or its pods goes
+to the data plane as a *sign of life*, which starts the clock for `--connection-wait` again.
 
-`Phase` has the steps, and the end has two more rules.  A detour outlasts a pod's removal from its
-EndpointSlice (`find_forgetting_time`).  And Kubernetes wins if it calls a node that replies ready for
-`MAX_DISAGREEMENT`.  A silent node stays gone, whatever happens to its Node.
+A detour outlasts a pod's removal from its EndpointSlice (`find_forgetting_time`).  A silent node stays gone,
+whatever happens to its Node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
-from enum import Enum
+from enum import Enum, auto
 from math import inf
 from typing import Final, NamedTuple
 
-from crier.kube.model.node import Node
-from speaker.ipc.dataplane_state import RETURN_TIME
-from speaker.ipc.messages import MemberStatus
+from speaker.ipc.absences import Absence, NodeState
 
 PROBE_INTERVAL: Final = 1.0
-MIN_SILENCE: Final = 1.5 * PROBE_INTERVAL
-"""Seconds of the shortest silence that counts, whatever the settings say.  It takes two lost probes."""
-MAX_PROBE_GAP: Final = 3 * PROBE_INTERVAL
-"""Seconds that count as silence after one probe.  On a busy node, the next one may be that late."""
-REBOOT_TIME: Final = 60.0
-"""Longest time in seconds for which a node's former pods are avoided after it has rebooted."""
+MIN_LOST_PROBES: Final = 2
+REPLY_TIME: Final = 0.5
+"""Seconds after which a probe counts as lost."""
 LINGER_TIME: Final = 10.0
 """Seconds by which kube-proxy and ingress controllers may follow an EndpointSlice later than this speaker."""
 MAX_LINGER_TIME: Final = 120.0
 """The limit if kube-proxy says that it has not written its rules yet."""
-MAX_DISAGREEMENT: Final = 120.0
-"""Seconds after which a node that replies no longer counts as gone, if a working watch has shown it as ready
-all the time.  The fault is then more likely one of gossip."""
+
+
+class Fate(Enum):
+    """What a gone node's pod has been through."""
+
+    NEW = auto()
+    """It has become ready after the node's silence."""
+    FORMER = auto()
+    """It was ready before."""
+    LOST = auto()
+    """It was ready before, and its node has rebooted.  It is avoided and dead, whatever follows."""
+    REUSED = auto()
+    """It is lost, but its address replies again.  It is only avoided."""
 
 
 class Steps(NamedTuple):
-    """What happens to a gone node's pods.  In all phases, new flows avoid them."""
+    """What happens to a gone node's pods."""
 
+    avoids: bool
+    """New flows avoid them."""
     avoids_majority: bool
     """If False, they are avoided only while at least half of a Service's ready pods remain."""
-    avoids_new_pods: bool
-    """If False, only its *former* pods are avoided: those that it had before the moment of decision."""
     gives_up: bool
-    """Each former pod is *dead*, unless it sends a packet.  Its UDP flows move, its TCP clients get a reset,
-    and the connections of proxies go to a substitute."""
+    """All but the new pods are *dead*, unless they send a packet.  Their UDP flows move, their TCP clients
+    get a reset, and the connections of proxies go to a substitute."""
+    marks: Fate
+    """With FORMER, all pods become former ones.  With LOST, the former ones become lost."""
 
 
 class Phase(Enum):
     """The timeline of a gone node."""
 
     # fmt: off
-    #                avoids_majority  avoids_new_pods  gives_up
-    SUSPECT  = Steps(False,           True,            False)  # it hangs or reboots, but replies
-    SILENT   = Steps(True,            True,            False)  # at once
-    DEAD     = Steps(True,            True,            True)   # after --connection-wait, and in a boot
-    RETURNED = Steps(True,            False,           True)   # it was dead, and its speaker runs
+    #                avoids  avoids_majority  gives_up  marks
+    SUSPECT  = Steps(True,   False,           False,    Fate.FORMER)
+    SILENT   = Steps(True,   True,            False,    Fate.FORMER)
+    BOOTING  = Steps(True,   False,           False,    Fate.NEW)
+    DEAD     = Steps(True,   True,            True,     Fate.NEW)  # also while it boots
+    RETURNED = Steps(False,  True,            False,    Fate.NEW)  # it may still turn out to have rebooted
+    REBOOTED = Steps(False,  True,            False,    Fate.LOST)  # for one plan
     # fmt: on
 
     @property
     def steps(self) -> Steps:
         return self.value
 
+    @property
+    def awaits_decision(self) -> bool:
+        return self.steps.avoids and not self.steps.gives_up
 
-class _Silence(NamedTuple):
-    """Counts from the first probe after a node's last packet.
 
-    At most `MAX_PROBE_GAP` counts after each probe, so a pause of this speaker makes no node dead.
-    """
-
-    since: float
-    probed_at: float
-
-    def add_probe(self, now: float) -> _Silence:
-        return _Silence(self.since + max(0.0, now - self.probed_at - MAX_PROBE_GAP), now)
-
-    def has_lasted(self, seconds: float, now: float) -> bool:
-        return min(now, self.probed_at + MAX_PROBE_GAP) >= self.since + seconds
+_PHASES: Final = {
+    NodeState.AWAY: Phase.RETURNED,
+    NodeState.HUNG: Phase.SUSPECT,
+    NodeState.STOPPING: Phase.SUSPECT,
+    NodeState.SILENT: Phase.SILENT,
+    NodeState.DEAD: Phase.SILENT,
+    NodeState.REMOVED: Phase.SILENT,
+    NodeState.REPLYING: Phase.BOOTING,
+    NodeState.UNPLUGGED: Phase.RETURNED,
+    NodeState.RETURNING: Phase.RETURNED,
+}
+"""The phase for each state, until the probes have confirmed a death.  In the other states, a node works."""
+_DEAD: Final = {NodeState.DEAD, NodeState.REMOVED}
+_STAYS_DEAD: Final = {*_DEAD, NodeState.SILENT, NodeState.REPLYING, NodeState.RETURNING}
 
 
 @dataclass(slots=True)
-class _Absence:
-    start_id: int
-    """That of the speaker which the node had."""
-    in_hiccup: bool = False
-    is_down_in_gossip: bool = False
-    """It stays True, because a kernel replies early in a boot, but no pod."""
-    has_replied: bool = False
-    """True if a packet has come since the node's last long silence."""
-    silence: _Silence | None = None
-    is_dead: bool = False
-    ready_since: float = inf
-    """Since when the node replies, and Kubernetes is known to call it ready."""
+class _GoneNode:
+    state: NodeState
+    is_reported: bool = True
+    """False if the data plane has forgotten the node, because its Node is deleted."""
+    is_given_up: bool = False
+    probes: int = 0
+    """Number of rounds of probes since the last packet."""
+    probed_at: float = -inf
 
-    @property
-    def is_silent_in_gossip(self) -> bool:
-        return self.in_hiccup or self.is_down_in_gossip
-
-    @property
-    def phase(self) -> Phase:
-        if self.is_dead:
-            return Phase.DEAD
-        return Phase.SILENT if self.is_silent_in_gossip and not self.has_replied else Phase.SUSPECT
-
-
-class _Return(NamedTuple):
-    at: float
-    former_start_id: int
-    duration: float = RETURN_TIME
+    def count_lost_probes(self, now: float) -> int:
+        return self.probes - (now < self.probed_at + REPLY_TIME)
 
 
 class Timeline:
-    """Remembers each node that is gone until it is back, although gossip forgets dead members earlier."""
+    """Turns the data plane's conclusions and this node's probes into phases."""
 
-    def __init__(self, me: str, connection_wait: float) -> None:
-        self._me, self._dead_after = me, max(connection_wait, MIN_SILENCE)
-        self._is_connected = False
-        self._reviewed_at = -inf
-        self._absences: dict[str, _Absence] = {}
-        self._returns: dict[str, _Return] = {}
+    def __init__(self) -> None:
+        self._gone: dict[str, _GoneNode] = {}
+        self._known_reboots: set[int] = set()
+        self._rebooted: set[str] = set()
+        self._fallen_silent: set[str] = set()
+        self._heard: set[str] = set()
+        """The nodes that have done each of these since the last review."""
+        self.signs_of_life: frozenset[str] = frozenset()
+        """The nodes that the last review has found alive.  The data plane must be told."""
         self.living: dict[str, frozenset[bytes]] = {}
-        """For each gone node, the addresses that have sent a packet since its last long silence."""
+        """For each gone node, the addresses that have sent a packet since it has last fallen silent."""
 
     @property
     def knows_gone_nodes(self) -> bool:
-        return bool(self._absences or self._returns)
+        return bool(self._gone or self._rebooted)
 
-    def handle_members(self, members: Iterable[MemberStatus], now: float, *, is_connected: bool) -> None:
-        """Apply the data plane's report.  `is_connected`: this node's own network surely works."""
-        self._is_connected = is_connected
-        if not is_connected:
-            self.handle_deafness()
-        for member in members:
-            if member.name != self._me and _is_gone(member):
-                absence = self._absences.setdefault(member.name, _Absence(member.start_id))
-                absence.in_hiccup = member.in_hiccup
-                absence.is_down_in_gossip |= member.down
-            else:
-                self._handle_working_node(member, now)
+    def handle_absences(self, absences: Sequence[Absence]) -> None:
+        """Apply the data plane's report."""
+        reboots = {each.id: each.node for each in absences if each.state is NodeState.REBOOTED}
+        self._rebooted.update(reboots[each] for each in reboots.keys() - self._known_reboots)
+        self._known_reboots = set(reboots)
+        before = self._gone
+        self._gone = {name: each for name, each in before.items() if each.state is NodeState.REMOVED}
+        for gone in self._gone.values():
+            gone.is_reported = False
+        for name, absence in {each.node: each for each in absences}.items():
+            self._gone.pop(name, None)
+            phase = _PHASES.get(absence.state)
+            if phase is not None and (name in before or phase.steps.avoids):
+                self._gone[name] = self._follow(before.get(name) or _GoneNode(absence.state), absence)
 
-    def _handle_working_node(self, member: MemberStatus, now: float) -> None:
-        absence = self._absences.pop(member.name, None)
-        if absence is not None and absence.is_dead:
-            self._returns[member.name] = _Return(now, absence.start_id)
-        returned = self._returns.get(member.name)
-        if returned is not None and member.start_id != returned.former_start_id:
-            self._returns[member.name] = returned._replace(duration=REBOOT_TIME)
+    def _follow(self, gone: _GoneNode, absence: Absence) -> _GoneNode:
+        if absence.state is NodeState.SILENT and gone.state is not NodeState.SILENT:
+            self._fallen_silent.add(absence.node)
+        gone.state, gone.is_reported = absence.state, True
+        gone.is_given_up &= absence.is_overdue and absence.state in _STAYS_DEAD
+        return gone
 
     def handle_packet(self, node: str, source: bytes) -> None:
         """Note a packet from a node, or from one of its pods."""
         self.living[node] = self.living.get(node, frozenset()) | {source}
-        if absence := self._absences.get(node):
-            absence.has_replied, absence.silence = True, None
+        if gone := self._gone.get(node):
+            gone.probes = 0
+            self._heard.add(node)
 
     def handle_probes(self, nodes: Iterable[str], now: float) -> None:
         """Note that these nodes were asked for a packet, and that the kernel would record it."""
-        for absence in filter(None, map(self._absences.get, nodes)) if self._is_connected else ():
-            absence.silence = absence.silence.add_probe(now) if absence.silence else _Silence(now, now)
+        for gone in filter(None, map(self._gone.get, nodes)):
+            gone.probes, gone.probed_at = gone.probes + 1, now
 
     def handle_deafness(self) -> None:
-        """Note that packets may go unnoticed, so that their lack proves nothing.  All clocks start again."""
-        for absence in self._absences.values():
-            absence.silence = None
+        """Note that packets may go unnoticed, so that their lack proves nothing."""
+        for gone in self._gone.values():
+            gone.probes = 0
 
-    def review(
-        self, nodes: Mapping[str, Node], with_pods: Container[str], now: float, *, is_current: bool
-    ) -> dict[str, Phase]:
+    def review(self, nodes: Container[str], with_pods: Container[str], now: float) -> dict[str, Phase]:
         """Return the phase of each gone node.  Pass all packets to `handle_packet` first.
 
-        `with_pods`: the gone nodes whose pods still matter.  `is_current`: the watch of `nodes` works.  Call
-        this regularly while the result matters.
+        `nodes`: the names of all Nodes.  `with_pods`: the nodes whose pods the plan still remembers.  Make a
+        plan from each result, and review again at once if a node has rebooted.
         """
-        self._reviewed_at = now
-        self._absences = {
-            name: each for name, each in self._absences.items() if name in nodes or name in with_pods
+        # The packets that were read just after a node fell silent are older than that.
+        self.signs_of_life = frozenset(self._heard - self._fallen_silent)
+        self._gone = {
+            name: gone
+            for name, gone in self._gone.items()
+            if (gone.is_reported if name in nodes else name in with_pods)
         }
-        self._returns = {name: each for name, each in self._returns.items() if now < each.at + each.duration}
-        phases = dict.fromkeys(self._returns, Phase.RETURNED)
-        for name, absence in self._absences.items():
-            is_ready = name in nodes and nodes[name].ready
-            if is_ready and now >= absence.ready_since + MAX_DISAGREEMENT:
-                continue
-            if self._has_been_silent_for_too_long(absence, now):
-                absence.is_dead, absence.has_replied = True, False
+        phases = {}
+        for name, gone in self._gone.items():
+            if gone.state in _DEAD and gone.count_lost_probes(now) >= MIN_LOST_PROBES:
+                gone.is_given_up = True
                 self.living.pop(name, None)
-            disagrees = is_ready and is_current and absence.has_replied
-            absence.ready_since = min(absence.ready_since, now) if disagrees else inf
-            phases[name] = absence.phase
-        self.living = {name: each for name, each in self.living.items() if name in phases}
+            phases[name] = Phase.DEAD if gone.is_given_up else _PHASES[gone.state]
+        phases |= dict.fromkeys(self._rebooted, Phase.REBOOTED)
+        self.living = {
+            name: addresses
+            for name, addresses in self.living.items()
+            if name not in self._fallen_silent and (name in phases or name in with_pods)
+        }
+        self._rebooted, self._fallen_silent, self._heard = set(), set(), set()
         return phases
-
-    def find_next_deadline(self) -> float:
-        """Return the first moment of decision after the last review."""
-        times = (each.silence.since + self._dead_after for each in self._absences.values() if each.silence)
-        return min((time for time in times if time > self._reviewed_at), default=inf)
-
-    def _has_been_silent_for_too_long(self, absence: _Absence, now: float) -> bool:
-        silence = absence.silence
-        return (
-            absence.is_silent_in_gossip and silence is not None and silence.has_lasted(self._dead_after, now)
-        )
 
 
 def find_forgetting_time(now: float, written_until: float) -> float:
@@ -213,10 +203,3 @@ def find_forgetting_time(now: float, written_until: float) -> float:
     `written_until`: kube-proxy's rules have all changes that it had learned of by then.
     """
     return max(min(now, written_until) - LINGER_TIME, now - MAX_LINGER_TIME)
-
-
-def _is_gone(member: MemberStatus) -> bool:
-    # A node in a hiccup may still count as reachable, because the takeover of its VIPs waits.
-    if member.in_hiccup or member.hung:
-        return True
-    return not member.reachable and (member.down or not member.away)

@@ -195,7 +195,7 @@ class IncidentWitness(Feature):
                 set(plan.services) if silent != before[2] else {key for key in keys if key in plan.services}
             )
         has_bgp = bool(self._context.cluster.bgp_peers.objects)
-        owners = vips if self._context.dataplane.is_connected else ()  # or this node's fault would count
+        owners = () if self._context.dataplane.is_cut_off else vips  # or this node's fault would count
         causes = {key: judge_service(plan.services[key], owners, silent, has_bgp=has_bgp) for key in keys}
         self._gaps.update(causes, new, now)
 

@@ -1,4 +1,4 @@
-"""Turns the gossip members into incidents: silences of other nodes, and outages of the own network.  No I/O.
+"""Turns absences into incidents: silences of other nodes, and outages of the own network.  Does no I/O.
 
 While this node's network is down, all peers seem silent.  Such a silence is *doubtful*.  It counts only if it
 outlasts the outage, or if the node turns out to have rebooted.
@@ -7,6 +7,7 @@ outlasts the outage, or if the node turns out to have rebooted.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from math import inf
 from typing import Final
@@ -15,28 +16,41 @@ from msgspec.structs import replace
 
 from crier.kube.model.incidents import MAX_WITNESSES, Cause, Connections, Incident, Kind, Takeover
 from speaker.features.incidents.journal import SHORT_TIME, Journal
-from speaker.ipc.dataplane_state import RETURN_TIME
+from speaker.ipc.absences import Absence, NodeState, OwnSide
 from speaker.ipc.messages import Members, MemberStatus
 
 MIN_SILENCE: Final = 1.0
 """Seconds of the shortest silence that is an incident although it has moved no VIP."""
+MIN_TOTAL_SILENCE: Final = 2.0
+"""The same if all peers were silent.  That may be an own outage which was too short to be noticed."""
 MAX_DETECTION_TIME: Final = 1.5
 """Seconds that count before this speaker has noticed a silence.  After its own pause, more would be wrong."""
+MAX_HANG_DETECTION_TIME: Final = 6.0
 REJOIN_TIME: Final = 5.0
 """Seconds after an outage of the own network within which the peers are heard again."""
+
+_OUT_OF_SERVICE: Final = {
+    NodeState.HUNG,
+    NodeState.SILENT,
+    NodeState.DEAD,
+    NodeState.REPLYING,
+    NodeState.REMOVED,
+}
+"""The states that are an incident.  STOPPING is mostly planned, and neither begins nor ends one."""
+_CAUSES: Final = {NodeState.RETURNED: Cause.PAUSE, NodeState.REBOOTED: Cause.REBOOT, NodeState.UNWATCHED: ""}
+"""The states that end an incident, each with its cause."""
 
 
 @dataclass(slots=True)
 class _Silence:
     incident: Incident
     noticed_at: float
-    start_id: int | None
-    """That of the node's speaker; None if the previous speaker of this node has seen the silence begin."""
+    is_resumed: bool = False
+    """True if only the previous speaker of this node has seen the node go missing."""
     is_doubtful: bool = False
     was_total: bool = False
     """True if all peers were silent at once, and they are at least two."""
     back_at: float = inf
-    has_rebooted: bool = False
 
 
 class Silences:
@@ -45,6 +59,7 @@ class Silences:
     def __init__(self, me: str, journal: Journal) -> None:
         self._me, self._journal = me, journal
         self._silences: dict[str, _Silence] = {}
+        self._absences: AbstractSet[Absence] = frozenset()
         self._outage: Incident | None = None
         """The outage of the own network, until it is clear whether the peers were at fault."""
         self._has_peer_survived = False
@@ -59,8 +74,7 @@ class Silences:
     def needs_review(self, now: float) -> bool:
         """Return whether the passing of time alone can change something."""
         return self._outage is not None or any(
-            each.back_at < inf or each.is_doubtful or now <= each.noticed_at + 2 * SHORT_TIME
-            for each in self._silences.values()
+            each.is_doubtful or now <= each.noticed_at + 2 * SHORT_TIME for each in self._silences.values()
         )
 
     def resume(self, incident: Incident, members: Members, now: float) -> None:
@@ -68,27 +82,41 @@ class Silences:
         if any(each.name == incident.subject and _is_back(each) for each in members.members):
             self._journal.put(replace(incident, end=now, is_end_unknown=True))
         else:
-            self._silences[incident.subject] = _Silence(incident, incident.begin, None)
+            is_resumed = all(each.node != incident.subject for each in members.absences)
+            self._silences[incident.subject] = _Silence(incident, incident.begin, is_resumed)
 
     def handle_members(self, members: Members, now: float) -> list[str]:
         """Apply the data plane's report.  Return the nodes that have just gone silent."""
         peers = [each for each in members.members if each.name != self._me]
         self.rank = sum(each.name < self._me and _is_back(each) for each in peers)
-        new = []
-        for peer in peers:
-            silence = self._silences.get(peer.name)
-            if silence is not None:
-                _follow(silence, peer, now)
-            elif _is_silent(peer):
-                age = min(members.silence_ages.get(peer.name, 0.0), MAX_DETECTION_TIME)
-                incident = Incident(kind=Kind.NODE, subject=peer.name, begin=round(now - age, 3))
-                self._silences[peer.name] = _Silence(incident, now, peer.start_id)
-                new.append(peer.name)
-        if len(peers) > 1 and all(map(_is_silent, peers)):
+        changed = [each for each in members.absences if each not in self._absences]
+        self._absences, known = frozenset(members.absences), set(self._silences)
+        for absence in changed:
+            self._follow(absence, members.silence_ages.get(absence.node, 0.0), now)
+        for peer in filter(_is_back, peers):
+            if (silence := self._silences.get(peer.name)) and silence.is_resumed:
+                self._finish(self._silences.pop(peer.name), "", now)
+        silent = {name for name, each in self._silences.items() if each.back_at == inf}
+        if len(peers) > 1 and all(each.name in silent for each in peers):
             for silence in self._silences.values():
                 silence.was_total = True
-        self._follow_own_network(now, is_connected=members.is_connected)
-        return new
+        self._follow_own_network(now, is_connected=members.own_side is not OwnSide.CUT_OFF)
+        return sorted(self._silences.keys() - known)
+
+    def _follow(self, absence: Absence, age: float, now: float) -> None:
+        """Begin, continue or end a node's incident.  `age`: the seconds since its speaker's last reply."""
+        name, silence = absence.node, self._silences.get(absence.node)
+        if silence is None:
+            if absence.state in _OUT_OF_SERVICE:
+                limit = MAX_HANG_DETECTION_TIME if absence.state is NodeState.HUNG else MAX_DETECTION_TIME
+                incident = Incident(kind=Kind.NODE, subject=name, begin=round(now - min(age, limit), 3))
+                self._silences[name] = _Silence(incident, now)
+        elif absence.state in _CAUSES:
+            self._finish(self._silences.pop(name), _CAUSES[absence.state], now)
+        elif absence.state in _OUT_OF_SERVICE:
+            silence.back_at = inf
+        elif absence.state is not NodeState.STOPPING:
+            silence.back_at = min(silence.back_at, now)
 
     def _follow_own_network(self, now: float, *, is_connected: bool) -> None:
         if is_connected:
@@ -128,8 +156,8 @@ class Silences:
         has_rejoined = outage is None or 0 < outage.end <= now - REJOIN_TIME
         for name, silence in list(self._silences.items()):
             silence.is_doubtful &= not (has_rejoined and silence.back_at == inf)
-            if now >= silence.back_at + RETURN_TIME or name not in existing_nodes:
-                self._finish(self._silences.pop(name), now)
+            if name not in existing_nodes:
+                self._remove(self._silences.pop(name), now)
             elif (
                 silence.back_at == inf and not silence.is_doubtful and now >= silence.noticed_at + SHORT_TIME
             ):
@@ -139,38 +167,28 @@ class Silences:
             if self._has_peer_survived and outage.end - outage.begin >= MIN_SILENCE:
                 self._journal.put(outage)
 
-    def _finish(self, silence: _Silence, now: float) -> None:
-        incident, seconds = silence.incident, silence.back_at - silence.noticed_at
-        if silence.back_at == inf:
-            if now - silence.noticed_at >= SHORT_TIME and not silence.is_doubtful:
-                self._report(replace(incident, end=now, cause=Cause.REMOVED))
-        elif silence.has_rebooted:
-            self._report(replace(incident, end=silence.back_at, cause=Cause.REBOOT))
+    def _remove(self, silence: _Silence, now: float) -> None:
+        """End the silence of a node whose Node is deleted."""
+        if silence.back_at < inf:
+            self._finish(silence, "", now)
+        elif now - silence.noticed_at >= SHORT_TIME and not silence.is_doubtful:
+            self._report(replace(silence.incident, end=now, cause=Cause.REMOVED))
+
+    def _finish(self, silence: _Silence, cause: str, now: float) -> None:
+        incident = replace(silence.incident, end=min(silence.back_at, now), cause=cause)
+        shortest = MIN_TOTAL_SILENCE if silence.was_total else 0.0 if incident.takeovers else MIN_SILENCE
+        if cause == Cause.REBOOT:
+            self._report(incident)
         elif silence.is_doubtful:
             self._has_peer_survived = True
-        elif seconds >= (RETURN_TIME if silence.was_total else 0.0 if incident.takeovers else MIN_SILENCE):
-            cause = "" if silence.start_id is None else Cause.PAUSE
-            self._report(replace(incident, end=silence.back_at, cause=cause))
+        elif incident.end - silence.noticed_at >= shortest:
+            self._report(incident)
 
     def _report(self, incident: Incident) -> None:
         """Report a silence as one of its witnesses.  A former witness still reports the end."""
         known = (each for each in self._journal.incidents if each.subject == incident.subject)
         if self.rank < MAX_WITNESSES or any(each.begin == incident.begin for each in known):
             self._journal.put(incident)
-
-
-def _follow(silence: _Silence, peer: MemberStatus, now: float) -> None:
-    if _is_back(peer):
-        silence.back_at = min(silence.back_at, now)
-        silence.has_rebooted |= bool(silence.start_id) and peer.start_id != silence.start_id
-    elif _is_silent(peer):
-        silence.back_at = inf
-    elif peer.away and not peer.hung:  # its kernel forwards again, as after a hiccup during an upgrade
-        silence.back_at = min(silence.back_at, now)
-
-
-def _is_silent(member: MemberStatus) -> bool:
-    return member.in_hiccup or (member.down and not member.reachable)
 
 
 def _is_back(member: MemberStatus) -> bool:

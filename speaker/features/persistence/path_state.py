@@ -6,7 +6,7 @@ each path with frames that the peer returns, and with SYNs for a Service.  Suppo
     0 s      Gossip has node-2's MAC addresses.  One of them returns a test frame, so the path is *up*.
     60 s     Gossip loses node-2, or two tests get no reply.  The path is *silent*.  Packets of
              node-2's connections are dropped and not reset, because node-2 may only have a hiccup.
-    65 s     `--connection-wait` has passed.  The path is *dead* and is forgotten, so the clients get resets.
+    65 s     The node counts as dead.  So is the path, which is forgotten, and the clients get resets.
              If node-2 had announced its shutdown, that would happen after `SHUTDOWN_WAIT`.
 """
 
@@ -112,7 +112,7 @@ class PathState(Struct):
     def discount_own_outage(self, received: int, now: float, *, are_all_silent: bool) -> None:
         """Move `silent_since` forward by the time in which this node or the switch may have been down.
 
-        The data plane's `is_connected` is about the network of gossip, and this interface may be on another.
+        The data plane's roll call is about the network of gossip, and this interface may be on another.
         The sign of a local fault there is that it receives no frames at all.  `received`: its counter of
         received frames.  `are_all_silent`: all paths on that interface are silent.
         """

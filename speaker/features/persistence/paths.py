@@ -5,8 +5,10 @@ flow.  It may use only tested *paths*: a path leads from one interface of this n
 peer.  The test is a frame with a foreign source IP address, as a client's packets have, which the peer's
 program returns.  So no MAC address is guessed, and a switch that drops such frames is noticed.
 
-A path is *up* while its tests return, then *silent*, and after `--connection-wait` *dead* (`path_state.py`).
-No path dies while this speaker is not surely connected.
+A path is *up* while its tests return, then *silent*, and at last *dead* (`path_state.py`).  If its whole node
+is silent, the data plane says when (`dataplane/peers/absences.py`), and the tests only have a veto.  The data
+plane cannot know of a path that fails alone, as on a second LAN, so that one dies after `--connection-wait`
+of its own tests.  No path dies while this speaker is not connected.
 
 With `--balance`, a peer also gets new connections, but only if it *serves*: it has accepted a test SYN for a
 Service over the path.  It gets the next one only when it reports that clients fail.  A peer without a Service
@@ -35,6 +37,7 @@ from speaker.features.persistence.kernel.layout import Bound, Order, Peer, PeerK
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.state_file import KnownPath
 from speaker.features.persistence.path_state import RETRY_INTERVAL, PathState, Schedule
+from speaker.ipc.absences import Absence, NodeState, OwnSide
 from speaker.ipc.messages import LanLink, MemberStatus
 
 MAX_ASKED: Final = int(Bound.MAX_ASKED)
@@ -59,12 +62,15 @@ MAX_DISCOVERY_INTERVAL: Final = 300.0
 """Longest time in seconds between two attempts to find a path.  The node may be on another LAN."""
 MAX_TESTS: Final = 256
 """Number of tests after which a call of `tick` begins no more."""
+VETO_TIME: Final = 1.0
+"""Seconds for which the path to a dead node must have been silent, too."""
 _MAX_QUICK_SYNS: Final = 10
 """After this many test SYNs without a reply, the next ones follow at `SHORT_TEST_INTERVAL`."""
 _MAX_QUICK_SEARCHES: Final = 7
 """Number of attempts to find a path that take about 3 s."""
 _REPLY_TIMEOUT: Final = 2.0
 """Seconds after which a reply no longer counts."""
+_SILENT: Final = {NodeState.SILENT, NodeState.DEAD, NodeState.REMOVED}
 _VIRTUAL_ROUTERS: Final = (bytes.fromhex("00005e0001"), bytes.fromhex("00005e0002"))
 """The beginnings of the MAC addresses of VRRP and CARP (RFC 9568, section 7.3)."""
 
@@ -104,6 +110,8 @@ class Paths:
         self._existing_nodes: Mapping[bytes, str] = {}
         """The name of each Node object."""
         self.is_connected = True
+        self._states: Mapping[bytes, NodeState] = {}
+        """What has become of each missing node."""
         self._dead_macs: dict[tuple[int, bytes], bytes] = {}
         """The last MAC address of each path that has died, while its Node exists.  The node may return while
         this speaker is down.  If the program ignored its tests then, it would reset this node's connections.
@@ -174,12 +182,16 @@ class Paths:
             path.shuts_down = (path.shuts_down or node in announced) and not _is_working(member)
         self._update_paths()
 
-    def set_connected(self, now: float, *, is_connected: bool) -> None:
-        """Apply whether this node's own network surely works.  After an outage, each silence starts anew."""
-        if is_connected and not self.is_connected:
-            for path in self._paths.values():
+    def set_absences(self, absences: Iterable[Absence], own_side: OwnSide, now: float) -> None:
+        """Apply the data plane's conclusions.  After an outage at either end, a silence starts anew."""
+        before, self._states = self._states, {node_id(each.node): each.state for each in absences}
+        was_connected, self.is_connected = self.is_connected, own_side is OwnSide.CONNECTED
+        for (_, node), path in self._paths.items():
+            replies_again = before.get(node) is NodeState.SILENT and self._states.get(node) not in _SILENT
+            if self.is_connected and not was_connected:
                 path.restart_silence(now)
-        self.is_connected = is_connected
+            elif replies_again and path.silent_since is not None and not path.shuts_down:
+                path.silent_since = now
 
     def _set_own(self, own: MemberStatus | None) -> None:
         if own != self._own:  # one of its interfaces may work again
@@ -346,7 +358,7 @@ class Paths:
         if path.is_up and path.frame_test.unanswered >= MAX_MISSES:
             path.silent_since = now
             self.version += 1
-        if self.is_connected and path.is_dead(self._dead_after):
+        if self.is_connected and path.is_dead(self._find_wait(node)):
             if node in self._existing_nodes:
                 self._dead_macs[index, node] = path.mac
             self._paths[index, node] = path = PathState()
@@ -366,6 +378,16 @@ class Paths:
         return [
             self._send(index, mac, path, now) for mac in dict.fromkeys((path.mac, *published_macs)) if mac
         ]
+
+    def _find_wait(self, node: bytes) -> float:
+        """Return the seconds of silence after which the path to a node is dead."""
+        match self._states.get(node):
+            case NodeState.SILENT:
+                return math.inf
+            case NodeState.DEAD | NodeState.REMOVED:
+                return min(self._dead_after, VETO_TIME)
+            case _:
+                return self._dead_after
 
     def _test_service(self, index: int, ports: Sequence[Port], path: PathState, now: float) -> Probe:
         """Return the next test SYN.  After too many misses, the peer no longer serves."""

@@ -158,7 +158,7 @@ class MapWriter:
         if state.knows_members and state.members is not None and state.members is not self._members:
             self._members = report = state.members
             self.paths.set_members(report.members, report.macs, trio.current_time(), report.shutting_down)
-            self.paths.set_connected(trio.current_time(), is_connected=report.is_connected)
+            self.paths.set_absences(report.absences, report.own_side, trio.current_time())
         self.wake()
         self.path_tests.wake()
 

@@ -5,11 +5,12 @@ The result goes to the controller, which takes the pods of a node that is down o
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from functools import lru_cache
 
 from crier.election.node_order import sort_by_metallb_hash
 from crier.kube.model.node_report import REPORTERS
+from speaker.ipc.absences import Absence, NodeState
 from speaker.ipc.messages import MemberStatus
 
 
@@ -34,6 +35,8 @@ def update_report(
     existing: Container[str],
     unix_time: float,
     chosen: Container[str] | None = None,
+    *,
+    absences: Iterable[Absence] = (),
 ) -> dict[str, float]:
     """Return the nodes to report, each with the Unix time at which it was first found to be down.
 
@@ -42,4 +45,5 @@ def update_report(
     """
     down = {each.name: unix_time for each in members if each.down and (chosen is None or each.name in chosen)}
     working = {each.name for each in members if (each.reachable or each.away) and not each.down}
+    working.update(each.node for each in absences if each.state is NodeState.UNWATCHED)
     return {name: at for name, at in {**down, **report}.items() if name in existing and name not in working}

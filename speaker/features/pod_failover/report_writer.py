@@ -51,8 +51,9 @@ class NodeReportWriter(Writer):
     def update(self) -> None:
         """Read the gossip members, because they or the speakers' pods have changed."""
         self._chosen = choose_nodes_to_report(self._node, self._list_speakers())
+        members, absences = self._dataplane.member_statuses, self._dataplane.absences
         self._down_since = update_report(
-            self._down_since, self._dataplane.member_statuses, self._nodes.objects, unix_time(), self._chosen
+            self._down_since, members, self._nodes.objects, unix_time(), self._chosen, absences=absences
         )
         self.wake()
 

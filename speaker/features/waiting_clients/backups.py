@@ -1,14 +1,14 @@
 """Keeps the lists of the nodes whose backup this speaker is, and says when to prompt whom.  Does no I/O.
 
-The rules are those of all steps that cannot be undone: the node has been silent for `--connection-wait`, this
-speaker was connected meanwhile, and the client's Service has a ready pod on a node that is not silent.
+The prompts begin when the data plane calls a silent node overdue or rebooted (`dataplane/peers/absences.py`),
+and the client's Service has a ready pod on a node that is not silent.
 
 If the node returns without a reboot, the prompts stop, because its remaining connections are healthy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from math import inf
@@ -17,7 +17,7 @@ from typing import Final
 from crier.ops.dicts import put_as_newest
 from speaker.features.waiting_clients import lists
 from speaker.features.waiting_clients.lists import MAX_CONNECTIONS, Clients, Request, Update, VipPort
-from speaker.ipc.dataplane_state import RETURN_TIME
+from speaker.ipc.absences import Absence, NodeState
 from speaker.ipc.messages import MemberStatus
 
 PROMPT_DELAYS: Final = (0.3, 0.9, 1.5, 4.0, 10.0, 30.0, 60.0, 100.0)
@@ -26,91 +26,98 @@ later, Linux replies to one prompt in 0.5 s, and a BGP router may send the repli
 """
 MAX_NODES: Final = 8
 """Limit for the nodes whose lists are kept.  Usually they are two."""
+_SILENT: Final = {NodeState.SILENT, NodeState.DEAD, NodeState.REMOVED, NodeState.REPLYING}
+"""The states in which a node's pods are no use."""
+_WITH_SPEAKER: Final = {NodeState.UNPLUGGED, NodeState.RETURNING, NodeState.RETURNED, NodeState.REBOOTED}
 
 
-@dataclass(slots=True)
-class _Copy:
-    """The list of a node that has not been given up."""
-
-    start_id: int
-    clients: dict[VipPort, bytes] = field(default_factory=dict)
-    is_silent: bool = False
-    silent_since: float = inf
+def _needs_prompts(absence: Absence) -> bool:
+    """Return whether the connections that had entered through a node may be over."""
+    may_have_booted = absence.state in _SILENT or absence.state is NodeState.UNWATCHED
+    return absence.state is NodeState.REBOOTED or (may_have_booted and absence.is_overdue)
 
 
 @dataclass(slots=True)
 class _Job:
-    """The clients of a node that was silent for too long."""
+    """The clients of a node that was silent for too long, or has rebooted."""
 
-    start_id: int
+    absence: Absence
     clients: dict[VipPort, bytes]
     prompts_at: dict[VipPort, list[float]] = field(default_factory=dict)
     """The times of the remaining prompts.  A port is missing while its Service has no pod elsewhere."""
-    returned_at: float = inf
-    has_rebooted: bool = False
     counted: set[VipPort] = field(default_factory=set)
 
     @property
     def is_suspended(self) -> bool:
-        return self.returned_at < inf and not self.has_rebooted
+        return not _needs_prompts(self.absence)
 
 
 class Backups:
     """Has the lists of other nodes."""
 
-    def __init__(self, me: str, connection_wait: float) -> None:
-        self._me, self._wait = me, connection_wait
-        self._members: dict[str, MemberStatus] = {}
-        self._copies: dict[str, _Copy] = {}
-        self._jobs: dict[str, _Job] = {}
+    def __init__(self, me: str, *, is_restarted: bool = False) -> None:
+        """`is_restarted`: an earlier control plane of this speaker may have had lists."""
+        self._me, self._must_request_lists = me, is_restarted
+        self._members: AbstractSet[str] = frozenset()
+        self._absences: dict[int, Absence] = {}
+        self._copies: dict[str, dict[VipPort, bytes]] = {}
+        self._jobs: dict[int, _Job] = {}
+        """By the ID of the absence."""
 
     def handle_update(self, update: Update) -> bool:
         """Store a node's connections.  Return False if this speaker needs a complete list first."""
-        if (member := self._members.get(update.sender)) is None:
+        if update.sender not in self._members:
             return True
         if update.is_complete:
             self._copies.pop(update.sender, None)
             if update.clients:
-                put_as_newest(
-                    self._copies, update.sender, _Copy(member.start_id, dict(update.clients)), MAX_NODES
-                )
+                put_as_newest(self._copies, update.sender, dict(update.clients), MAX_NODES)
             return True
         copy = self._copies.get(update.sender)
-        if copy is None or lists.count(copy.clients.items()) > 2 * MAX_CONNECTIONS:
+        if copy is None or lists.count(copy.items()) > 2 * MAX_CONNECTIONS:
             return False
         for port, clients in update.clients:
-            copy.clients[port] = copy.clients.get(port, b"") + clients
+            copy[port] = copy.get(port, b"") + clients
         return True
 
     def handle_members(
-        self, members: Iterable[MemberStatus], now: float, *, is_connected: bool
+        self, members: Sequence[MemberStatus], absences: Iterable[Absence]
     ) -> list[tuple[str, Request]]:
-        """Apply the data plane's report.  Return the messages for the nodes that have returned."""
-        self._members = {each.name: each for each in members}
-        for name, copy in self._copies.items():
-            if member := self._members.get(name):
-                copy.is_silent = _is_silent(member) or (copy.is_silent and not _replies(member))
-            copy.silent_since = min(copy.silent_since, now) if copy.is_silent and is_connected else inf
-        messages = []
-        for name, job in self._jobs.items():
-            if (member := self._members.get(name)) and member.reachable and not member.in_hiccup:
-                if job.returned_at == inf:
-                    messages.append((name, Request(self._me, has_prompted=bool(job.prompts_at))))
-                job.returned_at = min(job.returned_at, now)
-                job.has_rebooted |= member.start_id != job.start_id
+        """Apply the data plane's report.  Return the requests for the lists that this speaker has dropped."""
+        self._members = {each.name for each in members}
+        before, self._absences = self._absences, {each.id: each for each in absences}
+        messages = self._request_lists(members) if self._must_request_lists else []
+        for absence in self._absences.values():
+            if absence != before.get(absence.id):
+                messages += self._handle_absence(absence)
+        self._jobs = {key: job for key, job in self._jobs.items() if self._is_needed(job)}
         return messages
 
-    def review(self, now: float) -> None:
-        """Give up the nodes that have been silent for too long, and forget those that had only paused."""
-        for name in [name for name, copy in self._copies.items() if now >= copy.silent_since + self._wait]:
-            copy = self._copies.pop(name)
-            put_as_newest(self._jobs, name, _Job(copy.start_id, copy.clients), MAX_NODES)
-        self._jobs = {
-            name: job
-            for name, job in self._jobs.items()
-            if not (job.is_suspended and now >= job.returned_at + RETURN_TIME)
-            and (job.clients or job.returned_at == inf)
-        }
+    def _request_lists(self, members: Iterable[MemberStatus]) -> list[tuple[str, Request]]:
+        """Ask the speakers before this one by name, because each node chooses the next ones as backups."""
+        peers = [each.name for each in members if each.reachable and each.start_id and each.name != self._me]
+        self._must_request_lists = not peers
+        in_order = sorted(peers, key=lambda name: (name < self._me, name))
+        return [(name, Request(self._me)) for name in in_order[-MAX_NODES:]]
+
+    def _handle_absence(self, absence: Absence) -> list[tuple[str, Request]]:
+        job = self._jobs.get(absence.id)
+        if job is None:
+            if _needs_prompts(absence) and absence.node in self._copies:
+                put_as_newest(
+                    self._jobs, absence.id, _Job(absence, self._copies.pop(absence.node)), MAX_NODES
+                )
+            return []
+        has_returned = absence.state in _WITH_SPEAKER and job.absence.state not in _WITH_SPEAKER
+        job.absence = absence
+        return [(absence.node, Request(self._me, has_prompted=bool(job.prompts_at)))] if has_returned else []
+
+    def _is_needed(self, job: _Job) -> bool:
+        """Return False if the node had only paused, or if it is back and its clients have had all prompts."""
+        is_reported = job.absence.id in self._absences
+        if job.is_suspended:
+            return is_reported and job.absence.state is not NodeState.RETURNED
+        return bool(job.clients) or (is_reported and job.absence.state in _SILENT)
 
     def list_waiting_ports(self) -> set[VipPort]:
         """Return the ports for which `handle_pods` must say whether their Service has a pod."""
@@ -118,8 +125,10 @@ class Backups:
 
     def handle_pods(self, pod_nodes: Mapping[VipPort, AbstractSet[str]], now: float) -> None:
         """Schedule the prompts of the waiting ports.  `pod_nodes` lacks those that belong to no Service."""
-        silent = {name for name, job in self._jobs.items() if job.returned_at == inf}
-        silent.update(name for name, member in self._members.items() if _is_silent(member))
+        silent = {each.node for each in self._absences.values() if each.state in _SILENT}
+        silent.update(
+            job.absence.node for job in self._jobs.values() if job.absence.state is NodeState.REMOVED
+        )
         for job in self._jobs.values():
             for port in job.clients.keys() - job.prompts_at.keys():
                 if port not in pod_nodes:
@@ -130,11 +139,11 @@ class Backups:
     def take_first_prompts(self, now: float) -> dict[str, int]:
         """Return for each node how many of its clients `take_due` will now prompt for the first time."""
         counts = {}
-        for name, job in self._jobs.items():
+        for job in self._jobs.values():
             due = {port for port, times in job.prompts_at.items() if times and now >= times[0]} - job.counted
             if due and not job.is_suspended:
                 job.counted |= due
-                counts[name] = lists.count((port, job.clients[port]) for port in due)
+                counts[job.absence.node] = lists.count((port, job.clients[port]) for port in due)
         return counts
 
     def take_due(self, now: float) -> list[Clients]:
@@ -148,18 +157,5 @@ class Backups:
         return due
 
     def find_next_deadline(self) -> float:
-        times = [copy.silent_since + self._wait for copy in self._copies.values()]
-        for job in self._jobs.values():
-            if job.is_suspended:
-                times.append(job.returned_at + RETURN_TIME)
-            else:
-                times += [each[0] for each in job.prompts_at.values() if each]
-        return min(times, default=inf)
-
-
-def _is_silent(member: MemberStatus) -> bool:
-    return member.in_hiccup or (member.down and not member.reachable)
-
-
-def _replies(member: MemberStatus) -> bool:
-    return member.reachable or member.away
+        jobs = (job for job in self._jobs.values() if not job.is_suspended)
+        return min((times[0] for job in jobs for times in job.prompts_at.values() if times), default=inf)

@@ -45,7 +45,7 @@ class WaitingClients(Feature):
     def __init__(self, context: Context, persistence: ConnectionPersistence) -> None:
         self._context, self._persistence, self._me = context, persistence.manager, context.settings.node_name
         self._sharing = Sharing(self._me)
-        self._backups = Backups(self._me, context.settings.connection_wait)
+        self._backups = Backups(self._me, is_restarted=context.dataplane.hello.controlplane_starts > 1)
         self._plan = L2Plan()
         self._prompts_due, self._servers_due, self._closing_due = Wakeup(), Wakeup(), Wakeup()
         self._was_asked_to_close = False
@@ -68,10 +68,8 @@ class WaitingClients(Feature):
                 self._prompts_due.set()
 
     def handle_members(self) -> None:
-        dataplane, now = self._context.dataplane, trio.current_time()
-        self._send(
-            self._backups.handle_members(dataplane.member_statuses, now, is_connected=dataplane.is_connected)
-        )
+        dataplane = self._context.dataplane
+        self._send(self._backups.handle_members(dataplane.member_statuses, dataplane.absences))
         self._prompts_due.set()
 
     def handle_peer_message(self, message: FromPeer | NotSent) -> None:
@@ -146,7 +144,6 @@ class WaitingClients(Feature):
         while True:
             await self._prompts_due.wait(self._backups.find_next_deadline())
             now = trio.current_time()
-            self._backups.review(now)
             if waiting := self._backups.list_waiting_ports():
                 self._backups.handle_pods(dict(_find_pod_nodes(self._plan, waiting)), now)
             for node, count in self._backups.take_first_prompts(now).items():

@@ -27,6 +27,7 @@ from speaker.ipc import messages
 from speaker.ipc.candidates import list_vips
 from speaker.ipc.connection import DataPlaneConnection, DataPlaneGone
 from speaker.ipc.messages import (
+    AbsentNodes,
     ConnectionRules,
     ControlPlaneMessage,
     DataPlaneEvent,
@@ -40,6 +41,7 @@ from speaker.ipc.messages import (
     PublishBid,
     PublishProfile,
     Seeds,
+    SignsOfLife,
     Successors,
     VipStatuses,
 )
@@ -248,6 +250,8 @@ class FakeDataPlane:
                     message,
                     DesiredState
                     | Seeds
+                    | AbsentNodes
+                    | SignsOfLife
                     | KubeProxyState
                     | Successors
                     | PublishBid

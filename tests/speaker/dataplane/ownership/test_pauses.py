@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from crier.election.move_causes import MoveCause
 from speaker.dataplane.ownership.pauses import MAX_PAUSES, PAUSE_MEMORY
+from speaker.dataplane.peers.roll_call import SPLIT_TIME
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import DesiredState
 from tests.speaker.dataplane.ownership.kills import seeds
@@ -101,8 +102,8 @@ def test_after_an_outage_of_the_whole_lan_each_vip_is_on_its_former_node(seed, s
 
 
 @pytest.mark.parametrize("has_client_sessions", [False, True])
-@pytest.mark.parametrize(("delay", "returns"), [(3.0, True), (9.0, False)])
-def test_the_clock_starts_again_when_the_switch_brings_its_ports_up(has_client_sessions, delay, returns):
+@pytest.mark.parametrize(("delay", "returns"), [(3.0, True), (9.0, True), (SPLIT_TIME + 7, False)])
+def test_a_vip_waits_for_a_late_port_after_the_switch_has_rebooted(has_client_sessions, delay, returns):
     lan = start_cluster(has_client_sessions=has_client_sessions)
     lan.unplug(*lan.speakers)
     lan.run(8.0)

@@ -17,7 +17,6 @@ from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Link, Subnet
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.link_hiccups import LinkHiccups
-from speaker.dataplane.own_network import OwnNetwork
 from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.peers import metadata
 from speaker.dataplane.peers.kernel_pings import KernelPings
@@ -34,7 +33,7 @@ PORT = 7946
 def describe_node(name, addresses):
     """Return a node's state and member.  Gossip has the first address; eth0.7 has the MAC address of eth0."""
     own, source = (
-        OwnState(LinkHiccups(TakeoverWait(name), set), OwnNetwork(name)),
+        OwnState(LinkHiccups(TakeoverWait(name), set)),
         ip_to_bytes(f"fe80::{name}"),
     )
     own.addresses = {address: link for link, address in addresses.items() if address}

@@ -20,18 +20,21 @@ from crier.ops.clock import unix_time
 from speaker.controlplane.pages import service_check
 from speaker.features.dead_nodes import feature, flows, kube_proxy_view, probes
 from speaker.features.dead_nodes import kernel as kernel_module
+from speaker.features.dead_nodes.port_pods import BOOT_TIME
 from speaker.features.dead_nodes.rounds import SERVER_PROMPT_DELAYS
 from speaker.features.dead_nodes.rules import LEASE_TIME
-from speaker.features.dead_nodes.timeline import LINGER_TIME, MAX_DISAGREEMENT, REBOOT_TIME
+from speaker.features.dead_nodes.timeline import LINGER_TIME
 from speaker.features.persistence.feature import ConnectionPersistence
-from speaker.ipc.dataplane_state import RETURN_TIME
-from speaker.ipc.messages import Members, MemberStatus
+from speaker.ipc.absences import Absence, NodeState
+from speaker.ipc.messages import AbsentNodes, Members, MemberStatus, SignsOfLife
 from tests.speaker.features import running_features
 from tests.speaker.features.running_features import VIP, after_each_input, read_status
 from tests.tools.waiting import until
 
 cluster = running_features.cluster
 PODS = [{"addresses": [f"10.1.0.{number}"], "nodeName": f"iris{number}"} for number in (1, 2)]
+SILENT, DEAD, REMOVED = NodeState.SILENT, NodeState.DEAD, NodeState.REMOVED
+RETURNED, REBOOTED = NodeState.RETURNED, NodeState.REBOOTED
 DEAD_POD = bytes([10, 1, 0, 2])
 
 
@@ -79,10 +82,11 @@ async def set_pods(cluster, pods, name="web-1"):
     await cluster.rest()
 
 
-async def report(speaker, *, is_connected=True, **fields):
+async def report(speaker, state, *others):
     own = MemberStatus("iris1", "192.0.2.1", 7946, "alive", reachable=True)
-    other = MemberStatus("iris2", "192.0.2.2", 7946, "alive", **{"reachable": False, **fields})
-    await speaker.dataplane.send(Members((own, other), joined=True, is_connected=is_connected))
+    other = MemberStatus("iris2", "192.0.2.2", 7946, "alive", reachable=state in (RETURNED, REBOOTED))
+    absences = Absence("iris2", state, is_overdue=state in (DEAD, REMOVED)), *others
+    await speaker.dataplane.send(Members((own, other), joined=True, absences=absences))
 
 
 async def until_avoided(speaker, nodes):
@@ -92,7 +96,7 @@ async def until_avoided(speaker, nodes):
 async def test_nothing_happens_on_an_ordinary_day(cluster, kernel):
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, away=True, stopping=True)
+        await report(speaker, NodeState.AWAY)
         await cluster.rest()
     assert not kernel.table.write.called
     assert not (kernel.config.called)
@@ -103,16 +107,16 @@ async def test_nothing_happens_on_an_ordinary_day(cluster, kernel):
 async def test_the_option_turns_it_off(cluster, kernel):
     async with after_each_input(cluster, "--avoid-dead-nodes=false") as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await cluster.rest()
     assert not kernel.table.write.called
 
 
-@pytest.mark.parametrize("end", ["return", "slices", "time", "stop"])
+@pytest.mark.parametrize("end", ["return", "slices", "unwatched", "stop"])
 async def test_rules_are_shown_and_renewed_until_their_end(cluster, kernel, end):
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, in_hiccup=True)
+        await report(speaker, SILENT)
         await until_avoided(speaker, ["iris2"])
         assert (await read_status(speaker))["avoided_pods"]["services"] == ["default/web"]
         assert b"\ncrier_speaker_avoided_pods 1\n" in speaker.program.metrics.registry.render()
@@ -123,13 +127,13 @@ async def test_rules_are_shown_and_renewed_until_their_end(cluster, kernel, end)
         assert (kernel.apply.call_count, kernel.table.remove.call_count) == (1, 0)
         match end:
             case "return":
-                await report(speaker, reachable=True)
+                await report(speaker, RETURNED)
             case "slices":
+                await report(speaker, DEAD)
                 await set_pods(cluster, PODS[:1])
                 await trio.sleep(LINGER_TIME + 1)
-            case "time":
-                kernel.heard = [DEAD_POD]
-                await trio.sleep(MAX_DISAGREEMENT + 2)
+            case "unwatched":
+                await report(speaker, NodeState.UNWATCHED)
         await until_avoided(speaker, ["iris2"] * (end == "stop"))
         assert kernel.table.remove.called == (end != "stop")
     kernel.table.remove.assert_called_once()
@@ -139,7 +143,7 @@ async def test_why_does_not_test_the_avoided_pods(cluster, kernel, monkeypatch):
     monkeypatch.setattr(service_check, "try_connect", AsyncMock(return_value=""))
     async with after_each_input(cluster, "--self-check-interval=0") as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await until_avoided(speaker, ["iris2"])
         await speaker.fetch("/why?service=default/web")
     assert {each.args[0] for each in service_check.try_connect.call_args_list} == {VIP, "10.1.0.1"}
@@ -169,7 +173,7 @@ async def test_the_rules_follow_a_cluster_ip_service(cluster, kernel, flags, exp
         plans = speaker.program.metrics.plans.value
         await set_pods(cluster, PODS, "db")
         assert speaker.program.metrics.plans.value == plans, "at rest, its changes cost nothing"
-        await report(speaker, in_hiccup=True)
+        await report(speaker, SILENT)
         await trio.sleep(0.5)
         assert len(list_backends(kernel)) == len(expected)
         await set_pods(cluster, [{**PODS[0], "addresses": ["10.1.0.7"]}, PODS[1]], "db")
@@ -183,7 +187,7 @@ async def test_the_rules_follow_a_cluster_ip_service(cluster, kernel, flags, exp
 async def test_the_rules_stay_until_kube_proxy_has_followed_the_slices(cluster, kernel):
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await until_avoided(speaker, ["iris2"])
         kernel.progress.return_value = ProxyProgress(written_until=unix_time())
         await set_pods(cluster, [{**PODS[0], "addresses": ["10.1.0.7"]}])
@@ -195,15 +199,17 @@ async def test_the_rules_stay_until_kube_proxy_has_followed_the_slices(cluster, 
 
 
 @pytest.mark.parametrize("is_alive", [False, True])
-async def test_flows_end_after_the_connection_wait_unless_the_pod_is_heard(cluster, kernel, is_alive):
+async def test_flows_end_when_the_node_is_dead_unless_the_pod_is_heard(cluster, kernel, is_alive):
     kernel.heard = [DEAD_POD] * is_alive
-    async with after_each_input(cluster, "--connection-wait=20") as speaker:
+    async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
-        await trio.sleep(19.9)
+        await report(speaker, SILENT)
+        await trio.sleep(20)
         assert not list_elements(kernel, "dead")
         kernel.probe.assert_called_with([(DEAD_POD, probes.CLOSED_PORT)])
-        await trio.sleep(0.3)
+        assert (SignsOfLife(frozenset({"iris2"})) in speaker.dataplane.received) == is_alive
+        await report(speaker, DEAD)
+        await trio.sleep(0.1)
         (detours,) = kernel.apply.call_args.args
         assert {each.dead for each in detours.values()} == {frozenset(() if is_alive else [DEAD_POD])}
         assert bool(list_elements(kernel, "dead")) != is_alive
@@ -217,7 +223,7 @@ async def test_clients_are_prompted_twice_and_then_their_entries_go(cluster, ker
     kernel.apply.side_effect = map(flows.Remainder, [False, *outcomes])
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(30)
     assert [each.kwargs["is_last"] for each in kernel.apply.call_args_list[1:]] == last_rounds
 
@@ -231,22 +237,30 @@ async def test_a_udp_flow_that_has_come_with_its_vip_moves_at_once(cluster, kern
     monkeypatch.setattr(conntrack, "delete_entries", delete := MagicMock())
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, in_hiccup=True)
+        await report(speaker, SILENT)
         await until(lambda: delete.called)
     delete.assert_called_once_with([young])
 
 
-@pytest.mark.parametrize(("start_id", "duration"), [(1, RETURN_TIME), (2, REBOOT_TIME)])
-async def test_a_returning_nodes_former_pods_stay_avoided(cluster, kernel, start_id, duration):
+async def test_a_rebooted_nodes_former_pods_stay_avoided_for_a_minute(cluster, kernel):
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True, start_id=1)
-        await trio.sleep(10)
-        await report(speaker, reachable=True, start_id=start_id)
-        await trio.sleep(duration - 0.5)
+        await report(speaker, SILENT)
+        await trio.sleep(3)
+        await report(speaker, REBOOTED)
+        await trio.sleep(BOOT_TIME + LINGER_TIME - 0.5)
         assert set(list_backends(kernel)) == {1}
+        assert list_elements(kernel, "dead")
         await trio.sleep(2)
         assert list_elements(kernel, "backends") is None
+
+
+async def test_the_data_plane_learns_what_kubernetes_says_about_missing_nodes(cluster, kernel):
+    async with after_each_input(cluster) as speaker:
+        await report(speaker, DEAD, Absence("iris9", DEAD, id=1))
+        await until(
+            lambda: AbsentNodes(frozenset({"iris2"}), frozenset({"iris9"})) in speaker.dataplane.received
+        )
 
 
 @pytest.mark.parametrize("can_reconnect", [False, True])
@@ -256,7 +270,7 @@ async def test_a_speaker_never_overrides_a_kube_proxy_that_knows_more(
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
         kernel.progress.return_value = ProxyProgress(learned_at=unix_time())
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await until_avoided(speaker, ["iris2"])
         await trio.sleep(10)
         if not can_reconnect:  # the watches seem to be open, but hang
@@ -282,7 +296,7 @@ async def test_the_watches_start_again_if_an_api_server_is_dead(
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
         monkeypatch.setattr(Api, "restart_watches", restart := MagicMock())
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(10)
         assert restart.call_count == restarts
 
@@ -299,7 +313,7 @@ async def test_a_local_vip_has_no_detour_with_ipvs_not_even_at_first(cluster, ke
     )
     async with after_each_input(cluster, "--avoid-dead-nodes-in-cluster=false") as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, in_hiccup=True)
+        await report(speaker, SILENT)
         await trio.sleep(2)
     assert kernel.table.write.called == (mode != "ipvs")
 
@@ -308,7 +322,7 @@ async def test_rules_that_see_no_traffic_are_not_claimed(cluster, kernel):
     kernel.is_bypassed.return_value = True
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(LEASE_TIME)
         assert list_backends(kernel)
         assert (await read_status(speaker))["avoided_pods"]["nodes"] == []
@@ -323,7 +337,7 @@ async def test_an_obstacle_is_logged_once_and_nothing_is_claimed(cluster, kernel
         kernel.table.write.side_effect = PermissionError(1, obstacle)
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(2 * LEASE_TIME)
         await until_avoided(speaker, [])
         assert caplog.text.count("dead_nodes_not_avoided") == 1
@@ -334,31 +348,23 @@ async def test_an_obstacle_is_logged_once_and_nothing_is_claimed(cluster, kernel
         assert not list_elements(kernel, "dead"), "the silence begins only now"
 
 
-async def test_a_speaker_whose_own_network_is_down_ends_no_flow(cluster, kernel):
-    async with after_each_input(cluster) as speaker:
-        await set_pods(cluster, PODS)
-        await report(speaker, down=True, is_connected=False)
-        await trio.sleep(30)
-        await report(speaker, down=True)
-        await trio.sleep(4.9)
-        assert (set(list_backends(kernel)), list_elements(kernel, "dead")) == ({1}, frozenset())
-        await until(lambda: list_elements(kernel, "dead"))
-
-
 async def test_the_detour_outlasts_the_deletion_of_the_node(cluster, kernel):
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(8)
         await cluster.api.delete(resources.NODES, "iris2")
-        await trio.sleep(2 * MAX_DISAGREEMENT)
+        await cluster.rest()
+        await report(speaker, REMOVED)
+        await speaker.dataplane.send(Members((), joined=True))
+        await trio.sleep(300)
         assert set(list_backends(kernel)) == {1}
 
 
 async def test_the_flows_of_a_dead_primary_end_when_a_replica_is_promoted(cluster, kernel):
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS[1:])
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(40)
         await set_pods(cluster, [])
         await trio.sleep(3 * LINGER_TIME)
@@ -379,7 +385,7 @@ async def test_an_address_that_another_host_may_have_is_no_sign_of_life(cluster,
     kernel.heard = [bytes([203, 0, 113, 7])]
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(6)
         assert list_elements(kernel, "dead")
 
@@ -388,7 +394,7 @@ async def test_a_failed_round_through_conntrack_is_repeated(cluster, kernel):
     kernel.apply.side_effect = [flows.Remainder(), TimeoutError(), TimeoutError(), flows.Remainder()]
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(60)
         assert kernel.apply.call_count == 4
 
@@ -397,11 +403,10 @@ async def test_a_slow_kube_proxy_at_a_second_death_keeps_the_first_detour(cluste
     await cluster.api.create(resources.NODES, {"metadata": {"name": "iris9"}})
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(20)
         kernel.config.return_value = None
-        second = MemberStatus("iris9", "192.0.2.9", 7946, "alive", reachable=False, down=True)
-        await speaker.dataplane.send(Members((second,), joined=True))
+        await report(speaker, DEAD, Absence("iris9", SILENT, id=1))
         await trio.sleep(3)
         assert (kernel.config.call_count, kernel.table.remove.called) == (2, False)
 
@@ -414,10 +419,10 @@ async def test_the_servers_are_prompted_when_their_node_is_back(cluster, kernel,
     monkeypatch.setattr(prompts, "prompt_servers", prompt := MagicMock())
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(30)
         assert not prompt.called
-        await report(speaker, reachable=True)
+        await report(speaker, RETURNED)
         await trio.sleep(60)
     assert [[*each.args[0]] for each in prompt.call_args_list] == [[orphan.reverse()]] * len(
         SERVER_PROMPT_DELAYS
@@ -431,7 +436,7 @@ async def test_a_node_that_stays_off_costs_no_plan_for_other_services(
     monkeypatch.setattr(feature, "make_plan", plans := MagicMock(wraps=feature.make_plan))
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS[1:] if had_only_pod else PODS)
-        await report(speaker, down=True)
+        await report(speaker, DEAD)
         await trio.sleep(10)
         await set_pods(cluster, [] if had_only_pod else PODS[:1])
         await trio.sleep(LINGER_TIME + 5)

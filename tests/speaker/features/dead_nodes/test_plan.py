@@ -100,10 +100,10 @@ def test_each_address_has_a_detour_where_kube_proxy_uses_all_pods(spec, more, ki
     assert bool(planned.vip_services) == (VIP4 in kinds)
 
 
-@pytest.mark.parametrize("phase", Phase)
+@pytest.mark.parametrize("phase", [each for each in Phase if each is not Phase.RETURNED])
 def test_open_flows_end_only_for_a_dead_node(phase):
     planned = later_plan([service()], [endpoint_slice(pods_on(1, 3))], phase)
-    is_dead = phase in (Phase.DEAD, Phase.RETURNED)
+    is_dead = phase in (Phase.DEAD, Phase.REBOOTED)
     assert planned.detours[frontend()].dead == (packed("10.0.3.2") if is_dead else set())
     assert planned.watched == dict.fromkeys(packed("10.0.3.2", "172.30.0.3"), "node-3")
 
@@ -131,11 +131,13 @@ def test_a_pod_that_has_sent_a_packet_keeps_its_flows():
     assert not planned.detours[frontend()].dead
 
 
-@pytest.mark.parametrize("phase", [Phase.DEAD, Phase.RETURNED])
-def test_a_dead_primarys_flows_end_when_its_service_has_another_pod_however_late(phase):
+@pytest.mark.parametrize("has_rebooted", [False, True])
+def test_a_dead_primarys_flows_end_when_its_service_has_another_pod_however_late(has_rebooted):
     def follow(pods, now, earlier):
-        slices = [endpoint_slice(pods)]
-        return plan([service()], slices, {"node-3": phase}, earlier, now=now, forgetting_time=now - 10)
+        phases = {"node-3": Phase.DEAD}
+        if has_rebooted and now >= 45:
+            phases = {"node-3": Phase.REBOOTED} if now == 45 else {}
+        return plan([service()], [endpoint_slice(pods)], phases, earlier, now=now, forgetting_time=now - 10)
 
     planned = plan([service()], [endpoint_slice(pods_on(3))])
     assert planned.watched, "the silence is measured beforehand"
@@ -159,6 +161,8 @@ def test_a_pod_that_is_dropped_early_waits_for_the_decision_if_one_will_come(is_
 
 def test_a_pause_leaves_no_detour():
     slices = [endpoint_slice(pods_on(1, 3))]
+    returned = later_plan([service()], slices, Phase.RETURNED)
+    assert (returned.detours, returned.watched) == ({}, {})
     assert plan([service()], slices, {}, plan([service()], slices)) == Plan()
 
 
@@ -167,12 +171,52 @@ def test_after_a_reboot_only_the_former_pods_are_avoided_until_their_slice_drops
     planned = plan([service()], [endpoint_slice([living, former])])
     for phase, pods, expected in (
         (Phase.DEAD, [living, former, new], ["10.0.1.1 8080"]),
-        (Phase.RETURNED, [living, former, new], ["10.0.1.1 8080", "10.0.3.2 8080"]),
+        (Phase.REBOOTED, [living, former, new], ["10.0.1.1 8080", "10.0.3.2 8080"]),
         (Phase.RETURNED, [living, new], ["10.0.1.1 8080", "10.0.3.2 8080"]),
         (Phase.RETURNED, [living, former, new], None),
     ):
         planned = plan([service()], [endpoint_slice(pods)], {"node-3": phase}, planned)
         assert backends(planned) == expected
+
+
+def follow_phases(*steps, **more):
+    """Return the last plan for some steps, each with node-3's phase or None, and the numbers of its pods."""
+    planned = None
+    for phase, numbers in steps:
+        pods = [pod("10.0.1.1", "node-1"), *(pod(f"10.0.3.{number}", "node-3") for number in numbers)]
+        planned = plan(
+            [service()], [endpoint_slice(pods)], {"node-3": phase} if phase else {}, planned, **more
+        )
+    return planned
+
+
+def test_a_hiccup_after_a_reboot_spares_the_new_pod_but_not_the_former_one():
+    planned = follow_phases(
+        (SILENT, [1]), (Phase.REBOOTED, [1]), (None, [1, 2]), (SILENT, [1, 2]), (None, [1, 2])
+    )
+    assert (backends(planned), planned.detours[frontend()].dead) == (
+        ["10.0.1.1 8080", "10.0.3.2 8080"],
+        packed("10.0.3.1"),
+    )
+
+
+@pytest.mark.parametrize("between", [Phase.BOOTING, Phase.RETURNED])
+def test_a_reboot_before_the_decision_ends_only_the_former_pods_flows(between):
+    planned = follow_phases((SILENT, [1]), (between, [1, 2]), (Phase.REBOOTED, [1, 2]))
+    assert planned.detours[frontend()].dead == packed("10.0.3.1")
+
+
+def test_a_lost_pod_whose_address_has_replied_is_only_avoided():
+    planned = follow_phases((SILENT, [1]), (Phase.REBOOTED, [1]), living=packed("10.0.3.1"))
+    planned = plan([service()], [endpoint_slice([*pods_on(1), pod("10.0.3.1", "node-3")])], {}, planned)
+    assert (backends(planned), planned.detours[frontend()].dead) == (["10.0.1.1 8080"], set())
+
+
+@pytest.mark.parametrize("is_still_ready", [True, False])
+def test_a_lost_pod_is_forgotten_if_kubernetes_keeps_calling_it_ready(is_still_ready):
+    planned = follow_phases((SILENT, [1]), (Phase.REBOOTED, [1]))
+    slices = [endpoint_slice(pods_on(1) + [pod("10.0.3.1", "node-3")] * is_still_ready)]
+    assert plan([service()], slices, {}, planned, now=61, forgetting_time=51) == Plan()
 
 
 @pytest.mark.parametrize(

@@ -33,7 +33,7 @@ HEADLESS = internal("shards", "None")
 @pytest.mark.parametrize("phase", Phase)
 def test_only_the_proxies_of_this_node_are_redirected_and_only_from_the_moment_of_decision_on(phase):
     planned = later_plan(SERVICES, SLICES, phase)
-    if phase in (Phase.SUSPECT, Phase.SILENT):
+    if phase not in (Phase.DEAD, Phase.REBOOTED):
         assert not planned.list_redirected()
         return
     assert (planned.list_redirected(), backends(planned, TO_DEAD_POD)) == ({TO_DEAD_POD}, SUBSTITUTE)
@@ -142,7 +142,7 @@ def test_a_service_without_a_detour_is_enough_and_udp_is_not_redirected():
     assert TO_DEAD_POD.protocol == socket.IPPROTO_TCP
 
 
-@pytest.mark.parametrize("phase", [Phase.DEAD, Phase.RETURNED])
+@pytest.mark.parametrize("phase", [Phase.DEAD, Phase.REBOOTED])
 @pytest.mark.parametrize("stale", [PODS, PODS[:2]])
 def test_a_redirect_never_serves_a_pod_that_gets_the_same_address(phase, stale):
     services, phases = [*SERVICES, internal("other", "10.96.0.2")], {"node-3": phase}

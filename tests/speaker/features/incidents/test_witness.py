@@ -13,38 +13,45 @@ from speaker.features.incidents.journal import Journal
 from speaker.features.incidents.service_gaps import ServiceGaps
 from speaker.features.incidents.sessions import LostSessions
 from speaker.features.incidents.silences import Silences
+from speaker.ipc.absences import Absence, NodeState, OwnSide
 from speaker.ipc.messages import Members, MemberStatus
 
 START = 1_800_000_000.0
 
 
 class Witness:
-    """The speaker `me`, in a cluster of `nodes`."""
+    """The speaker `me`, in a cluster of `nodes`.  `live` plays the data plane."""
 
     def __init__(self, me="a", nodes="abc"):
-        self.nodes, self.now, self.start_ids = list(nodes), START, dict.fromkeys(nodes, 1)
+        self.nodes, self.now, self.rebooted = list(nodes), START, set()
         self.journal = Journal(me)
         self.silences = Silences(me, self.journal)
         self.writes = 0
+        self._silent_at = {}
 
-    def list_members(self, silent=(), *, is_connected=True):
-        members = tuple(
-            MemberStatus(
-                name, "", 0, "", name not in silent, down=name in silent, start_id=self.start_ids[name]
-            )
-            for name in self.nodes
+    def list_members(self, silent=(), *, state=NodeState.SILENT, side=OwnSide.CONNECTED):
+        members = tuple(MemberStatus(name, "", 0, "", name not in silent) for name in self.nodes)
+        absences = tuple(
+            Absence(name, state if name in silent else self._choose_return(name)) for name in self._silent_at
         )
-        return Members(
-            members, joined=True, is_connected=is_connected, silence_ages=dict.fromkeys(silent, 0.1)
-        )
+        ages = dict.fromkeys(silent, 0.1)
+        return Members(members, joined=True, own_side=side, silence_ages=ages, absences=absences)
 
-    def live(self, seconds, silent=(), *, is_connected=True):
-        self.silences.handle_members(self.list_members(silent, is_connected=is_connected), self.now)
+    def _choose_return(self, name):
+        if name in self.rebooted:
+            return NodeState.REBOOTED
+        return NodeState.RETURNING if self.now < self._silent_at[name] + 2 else NodeState.RETURNED
+
+    def live(self, seconds, silent=(), **more):
+        self._silent_at |= dict.fromkeys(silent, self.now + seconds)
+        before = self.journal.incidents
+        self.silences.handle_members(self.list_members(silent, **more), self.now)
         for _ in range(round(2 * seconds)):
             self.now += 0.5
-            before = self.journal.incidents
+            self.silences.handle_members(self.list_members(silent, **more), self.now)
             self.silences.review(self.nodes, self.now)
             self.writes += self.journal.incidents != before
+            before = self.journal.incidents
 
 
 def tell(*journals):
@@ -68,8 +75,8 @@ def test_a_death_is_reported_while_it_lasts_and_ends_with_the_reboot():
     witness.live(600, "b")
     assert tell(witness.journal) == ["b went silent, and has not returned"]
     assert not witness.silences.needs_review(witness.now)
-    witness.live(1)  # gossip brings the new speaker's metadata a little later
-    witness.start_ids["b"] = 2
+    witness.live(1)  # gossip brings the new speaker's boot ID a little later
+    witness.rebooted.add("b")
     witness.live(10)
     (line,) = describe_incidents(witness.journal.incidents)
     assert (line.summary, witness.writes) == ("b was down and rebooted, back after 10 min", 2)
@@ -102,12 +109,30 @@ def test_a_flapping_node_is_one_incident_beside_a_death():
     assert tell(witness.journal) == ["c paused for 20 s", "b paused 300 times within 60 min, for up to 2.1 s"]
 
 
+@pytest.mark.parametrize(
+    ("state", "told"),
+    [(NodeState.HUNG, ["b paused for 12 s"]), (NodeState.STOPPING, []), (NodeState.AWAY, [])],
+)
+def test_a_node_that_replies_is_an_incident_only_if_it_hangs(state, told):
+    witness = Witness()
+    witness.live(12, "b", state=state)
+    witness.live(10)
+    assert tell(witness.journal) == told
+
+
+def test_a_silence_ends_if_the_node_works_without_its_speaker():
+    witness = Witness()
+    witness.live(60, "b")
+    witness.live(1, "b", state=NodeState.UNWATCHED)
+    assert (tell(witness.journal), witness.silences.silent_nodes) == (["b was silent for 60 s"], set())
+
+
 def test_an_outage_of_the_switch_blames_no_node():
     witnesses = [Witness(me) for me in "abc"]
     for me, witness in zip("abc", witnesses, strict=True):
         others = set("abc") - {me}
         witness.live(1, others)
-        witness.live(29, others, is_connected=False)
+        witness.live(29, others, side=OwnSide.CUT_OFF)
         witness.live(1, others)
         witness.live(20)
     assert tell(*(each.journal for each in witnesses)) == ["the network failed for a, b, c for 30 s"]
@@ -116,7 +141,7 @@ def test_an_outage_of_the_switch_blames_no_node():
 def test_a_node_that_has_missed_the_others_was_cut_off():
     inside, outside = Witness("a"), Witness("b")
     inside.live(8, "b")
-    outside.live(8, "ac", is_connected=False)
+    outside.live(8, "ac", side=OwnSide.CUT_OFF)
     for witness in (inside, outside):
         witness.live(20)
     assert tell(inside.journal, outside.journal) == ["b was cut off for 8.1 s"]
@@ -124,8 +149,8 @@ def test_a_node_that_has_missed_the_others_was_cut_off():
 
 def test_the_reboot_of_the_only_peer_on_a_quiet_lan_is_no_outage_of_the_network():
     witness = Witness(nodes="ab")
-    witness.live(60, "b", is_connected=False)
-    witness.start_ids["b"] = 2
+    witness.live(60, "b", side=OwnSide.CUT_OFF)
+    witness.rebooted.add("b")
     witness.live(20)
     assert tell(witness.journal) == ["b was down and rebooted, back after 60 s"]
 

@@ -35,6 +35,7 @@ from speaker.features.persistence.paths import (
     SHORT_TEST_INTERVAL,
     Paths,
 )
+from speaker.ipc.absences import Absence, NodeState, OwnSide
 from speaker.ipc.messages import LanLink, MemberStatus
 
 ETH0 = LanLink(2, "eth0", b"a:eth0")
@@ -610,11 +611,32 @@ def test_a_silence_counts_only_from_the_end_of_this_nodes_own_outage(shut_down):
     lan.run(1)
     lan.cut("b")
     lan.gossip(unreachable="b", shut_down=shut_down)
-    lan.paths.set_connected(lan.now, is_connected=False)
+    lan.paths.set_absences((), OwnSide.CUT_OFF, lan.now)
     lan.run(30)
     assert lan.paths.count_up_and_silent() == (1, 1)
-    lan.paths.set_connected(lan.now, is_connected=True)
+    lan.paths.set_absences((), OwnSide.CONNECTED, lan.now)
     assert lan.measure_death("b") == pytest.approx(WAIT, abs=2 * RETRY_INTERVAL)
+
+
+@pytest.mark.parametrize(("state", "seconds"), [(NodeState.DEAD, 0), (NodeState.REPLYING, WAIT)])
+def test_the_path_to_a_silent_node_waits_for_the_data_planes_conclusion(state, seconds):
+    lan = Lan()
+    lan.run(1)
+    lan.cut("b")
+    lan.gossip(unreachable="b")
+    lan.paths.set_absences([Absence("b", NodeState.SILENT)], OwnSide.CONNECTED, lan.now)
+    lan.run(30)
+    assert lan.paths.count_up_and_silent() == (1, 1)
+    lan.paths.set_absences([Absence("b", state)], OwnSide.CONNECTED, lan.now)
+    assert lan.measure_death("b") == pytest.approx(seconds, abs=2 * RETRY_INTERVAL)
+
+
+def test_a_path_that_works_outlives_the_conclusion_that_its_node_is_dead():
+    lan = Lan()
+    lan.run(1)
+    lan.paths.set_absences([Absence("b", NodeState.DEAD)], OwnSide.CONNECTED, lan.now)
+    lan.run(30)
+    assert lan.paths.count_up_and_silent() == (2, 0)
 
 
 @pytest.mark.parametrize("replies_again", [True, False])

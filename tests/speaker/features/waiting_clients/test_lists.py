@@ -12,11 +12,11 @@ from speaker.features.waiting_clients import lists
 from speaker.features.waiting_clients.backups import PROMPT_DELAYS, Backups
 from speaker.features.waiting_clients.lists import BadList, Request, Update, VipPort
 from speaker.features.waiting_clients.sharing import Sharing
-from speaker.ipc.dataplane_state import RETURN_TIME
+from speaker.ipc.absences import Absence, NodeState
 from speaker.ipc.messages import MAX_RELAYED, MemberStatus
 
+DEAD = Absence("a", NodeState.DEAD, is_overdue=True)
 VIP = VipPort(bytes([192, 0, 2, 1]), 5432)
-WAIT = 5
 
 
 def key(port, client="198.51.100.7", vip="192.0.2.1", protocol=6):
@@ -46,22 +46,20 @@ def make_sharing(names="abcd", near=""):
 
 
 def make_backup(*ports):
-    backup = Backups("b", WAIT)
-    backup.handle_members(map(member, "abc"), 0, is_connected=True)
+    backup = Backups("b")
+    report(backup)
     assert backup.handle_update(share(make_sharing(), map(key, ports))["b"])
     return backup
 
 
-def report(backup, now, *, is_connected=True, **fields):
-    members = [member("a", **{"reachable": False, **fields}), member("b"), member("c")]
-    return backup.handle_members(members, now, is_connected=is_connected)
+def report(backup, *absences):
+    return backup.handle_members([*map(member, "abc")], absences)
 
 
 def run(backup, now, until, pod_nodes="ac"):
     """Play the driver, and return the client ports that are prompted at each time."""
     prompts = {}
     while now <= until:
-        backup.review(now)
         backup.handle_pods({VIP: set(pod_nodes)}, now)
         if due := backup.take_due(now):
             prompts[round(now, 1)] = list_ports(*(each.items() for each in due))
@@ -134,8 +132,8 @@ def test_a_backup_knows_each_open_connection_and_not_many_more_although_messages
         update, is_lost = share(sharing, map(key, ports)).get("b"), step < 58 and rng.random() < 0.2
         if update and (is_lost or not backup.handle_update(update)):
             sharing.handle_lost_list("b")
-    report(backup, 0, down=True)
-    (prompted,) = run(backup, 0, WAIT + 0.5).values()
+    report(backup, DEAD)
+    (prompted,) = run(backup, 0, 0.5).values()
     assert ports <= set(prompted)
     assert len(prompted) <= 2 * len(ports)
 
@@ -164,49 +162,80 @@ def test_an_invalid_message_is_refused(message):
         lists.decode(message if isinstance(message, bytes) else msgspec.msgpack.encode(message))
 
 
-def test_the_clients_are_prompted_from_the_moment_of_decision_on_for_a_while():
+@pytest.mark.parametrize("state", [NodeState.DEAD, NodeState.REPLYING, NodeState.REMOVED])
+def test_the_clients_of_an_overdue_node_are_prompted_for_a_while(state):
     backup = make_backup(1, 2)
-    report(backup, 10, in_hiccup=True)
-    report(backup, 12.5, down=True)
-    backup.handle_members([], 14, is_connected=True)  # gossip has forgotten the node
-    assert run(backup, 14, 1e9) == {round(10 + WAIT + delay, 1): [1, 2] for delay in PROMPT_DELAYS}
+    report(backup, Absence("a", NodeState.SILENT))
+    assert run(backup, 0, 10) == {}
+    report(backup, Absence("a", state, is_overdue=True))
+    assert run(backup, 10, 1e9) == {round(10 + delay, 1): [1, 2] for delay in PROMPT_DELAYS}
 
 
-@pytest.mark.parametrize("end", [{"reachable": True}, {"away": True}, {"down": True, "is_connected": False}])
-def test_neither_a_short_pause_nor_an_own_outage_prompts_anybody(end):
+@pytest.mark.parametrize(
+    "absence",
+    [
+        Absence("a", NodeState.RETURNED),
+        Absence("a", NodeState.AWAY),
+        Absence("a", NodeState.REPLYING),
+        Absence("a", NodeState.HUNG, is_overdue=True),
+    ],
+    ids=lambda absence: absence.state.value,
+)
+def test_neither_a_short_pause_nor_a_hang_prompts_anybody(absence):
     backup = make_backup(1)
-    report(backup, 0, in_hiccup=True)
-    report(backup, 4, **end)
+    report(backup, absence)
     assert run(backup, 4, 1e9) == {}
-    report(backup, 100, down=True)
-    assert min(run(backup, 100, 1e9)) == 100 + WAIT + PROMPT_DELAYS[0]
+    report(backup, DEAD)
+    assert min(run(backup, 100, 1e9)) == 100 + PROMPT_DELAYS[0]
+
+
+def test_a_reboot_prompts_at_once_but_only_the_former_clients():
+    backup, reboot = make_backup(1), Absence("a", NodeState.REBOOTED)
+    report(backup, reboot)
+    assert backup.handle_update(share(make_sharing(), [key(2)])["b"])
+    report(backup, reboot, Absence("a", NodeState.RETURNED, id=1))
+    assert run(backup, 0, 1e9) == {delay: [1] for delay in PROMPT_DELAYS}
 
 
 def test_the_clients_of_a_lone_primary_wait_for_another_pod():
     backup = make_backup(1)
-    report(backup, 0, down=True)
+    report(backup, DEAD)
     assert run(backup, 0, 900, pod_nodes="a") == {}
     assert min(run(backup, 900, 1e9, pod_nodes="c")) == 900 + PROMPT_DELAYS[0]
 
 
 @pytest.mark.parametrize("pod_nodes", ["a", "ac"])
-@pytest.mark.parametrize("has_rebooted", [False, True])
-def test_after_a_return_only_a_rebooted_nodes_clients_are_prompted(has_rebooted, pod_nodes):
+@pytest.mark.parametrize("end", [NodeState.RETURNED, NodeState.REBOOTED])
+def test_after_a_return_only_a_rebooted_nodes_clients_are_prompted(end, pod_nodes):
     backup = make_backup(1)
-    report(backup, 0, down=True)
-    has_prompted = bool(run(backup, 0, 8, pod_nodes))
-    assert report(backup, 8, reachable=True) == [("a", Request("b", has_prompted))]
-    assert run(backup, 8, 8.5, pod_nodes) == {}
-    assert report(backup, 8 + RETURN_TIME / 2, reachable=True, start_id=1 + has_rebooted) == []
-    assert bool(run(backup, 9, 1e9, pod_nodes)) == has_rebooted
+    report(backup, DEAD)
+    has_prompted = bool(run(backup, 0, 3, pod_nodes))
+    assert report(backup, Absence("a", NodeState.RETURNING, is_overdue=True)) == [
+        ("a", Request("b", has_prompted))
+    ]
+    assert run(backup, 3, 5, pod_nodes) == {}
+    assert report(backup, Absence("a", end, is_overdue=True)) == []
+    report(backup)
+    assert bool(run(backup, 5, 1e9, pod_nodes)) == (end is NodeState.REBOOTED)
+
+
+def test_a_backup_whose_control_plane_has_restarted_gets_the_list_again():
+    """Its data plane, and so its start ID, stays.  The only client is idle, so no new connection follows."""
+    sharing, backup = make_sharing(), Backups("b", is_restarted=True)
+    share(sharing, [key(1)])  # reaches the former control plane
+    assert report(backup) == [("c", Request("b")), ("a", Request("b"))]
+    assert report(backup) == []
+    sharing.handle_lost_list("b")
+    assert backup.handle_update(share(sharing, [key(1)])["b"])
+    report(backup, DEAD)
+    assert run(backup, 0, 1e9)
 
 
 def test_a_backup_ignores_strangers_and_forgets_ports_without_a_service():
     backup = make_backup(1)
     assert backup.handle_update(Update("stranger", True, ((VIP, bytes(6)),)))
     assert not backup.handle_update(Update("c", False, ((VIP, bytes(6)),)))
-    report(backup, 0, down=True)
-    backup.review(WAIT)
+    report(backup, DEAD)
     assert backup.list_waiting_ports() == {VIP}
-    backup.handle_pods({}, WAIT)
+    backup.handle_pods({}, 0)
     assert not backup.list_waiting_ports()

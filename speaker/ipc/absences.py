@@ -1,0 +1,61 @@
+"""The data plane's conclusions about missing nodes, and about this node's own network.
+
+`dataplane/peers/absences.py` and `roll_call.py` draw them.  Each feature maps them to its own steps.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+
+import msgspec
+
+
+class OwnSide(Enum):
+    """Says whether the silence of a peer is the peer's fault."""
+
+    CONNECTED = "connected"
+    """It is.  Only now does `--connection-wait` count."""
+    CUT_OFF = "cut-off"
+    """This speaker has no proof that its own network works."""
+    REJOINING = "rejoining"
+    """Its network works again, but some nodes are not back yet.  Their switch ports may just be late."""
+
+
+class NodeState(Enum):
+    """What has become of a missing node.  An absence ends in one of the last four states."""
+
+    AWAY = "away"
+    """Only its speaker is missing, as during an upgrade.  The node keeps its VIPs."""
+    HUNG = "hung"
+    """Its kernel replies, but its programs stand still."""
+    STOPPING = "stopping"
+    """Its kernel replies, but its speaker has ended, and its pods may be ending, too."""
+    SILENT = "silent"
+    """Nothing replies.  Only steps that can be undone may follow."""
+    DEAD = "dead"
+    """It has been silent for `--connection-wait`."""
+    REPLYING = "replying"
+    """It was silent, and replies again without a speaker, as during a boot."""
+    UNPLUGGED = "unplugged"
+    """Its speaker runs, but has lost an interface."""
+    RETURNING = "returning"
+    """Its speaker is back.  Gossip may not have brought that speaker's boot ID yet."""
+    RETURNED = "returned"
+    """It is back, and has not rebooted."""
+    REBOOTED = "rebooted"
+    """It is back with another boot ID, so its former pods and connections are gone."""
+    UNWATCHED = "unwatched"
+    """It has replied for long without a speaker, and Kubernetes sees no fault.  It counts as working."""
+    REMOVED = "removed"
+    """It is dead, and its Node is deleted."""
+
+
+class Absence(msgspec.Struct, frozen=True, gc=False):
+    """One time in which a node is missing."""
+
+    node: str
+    state: NodeState
+    id: int = 0
+    """Tells this absence from the node's earlier ones."""
+    is_overdue: bool = False
+    """True once the fault has lasted for `--connection-wait`, even if the node's kernel has replied."""
