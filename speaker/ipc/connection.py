@@ -19,6 +19,7 @@ from speaker.ipc.messages import (
     Hello,
     MessageError,
     PingMember,
+    SendToPeer,
 )
 from speaker.ipc.state_changes import shorten_to_changes
 
@@ -38,10 +39,8 @@ class DataPlaneConnection:
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
         self._frames = FrameReader(stream)
-        self._waiting: dict[type[ControlPlaneMessage] | PingMember, ControlPlaneMessage] = {}
-        """The messages to send, by their type.  A `PingMember`, the request to test another speaker's gossip
-        port, is its own key, so pings of different members do not replace each other.
-        """
+        self._waiting: dict[type[ControlPlaneMessage] | PingMember | SendToPeer, ControlPlaneMessage] = {}
+        """The messages to send, by their type.  One for a peer is its own key, so that it replaces none."""
         self._news = trio.Event()
         self._sent_state: DesiredState | None = None
         """The last desired state that was sent.  The next one may be sent as its changes from this one."""
@@ -81,8 +80,8 @@ class DataPlaneConnection:
         return message
 
     def send(self, message: ControlPlaneMessage) -> None:
-        """Queue a message for sending, and drop a waiting one of the same type.  Does not wait."""
-        kind = message if isinstance(message, PingMember) else type(message)  # one for each member
+        """Queue a message for sending, and drop a waiting one that it outdates.  Does not wait."""
+        kind = message if isinstance(message, PingMember | SendToPeer) else type(message)
         self._waiting.pop(kind, None)  # the messages are sent in the order of these calls
         self._waiting[kind] = message
         self._news.set()

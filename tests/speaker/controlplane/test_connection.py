@@ -27,6 +27,7 @@ from speaker.ipc.messages import (
     Members,
     MessageError,
     Seeds,
+    SendToPeer,
     Vip,
 )
 
@@ -161,3 +162,15 @@ async def test_messages_are_sent_in_the_order_of_the_calls() -> None:
         nursery.cancel_scope.cancel()
     expected = messages.encode(wait) + messages.encode(DesiredState(2, ()))  # state 2 has replaced state 1
     assert await ours.receive_some() == expected
+
+
+async def test_no_message_for_a_peer_replaces_another() -> None:
+    ours, theirs = trio.testing.memory_stream_pair()
+    link, sent = DataPlaneConnection(theirs), [SendToPeer(name, b"list") for name in "bc"]
+    for message in sent:
+        link.send(message)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.send_waiting)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    assert await ours.receive_some() == b"".join(map(messages.encode, sent))
