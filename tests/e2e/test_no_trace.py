@@ -22,6 +22,12 @@ FAULTS = [
     *(Fault(FaultKind.PAUSE, seconds) for seconds in (0.3, 1.5, 4)),
     *(Fault(kind, seconds) for seconds in (8, 30) for kind in OUTAGES),
 ]
+USUAL = Fault(FaultKind.PAUSE, 1.5), Fault(FaultKind.SWITCH_REBOOT, 8)
+"""The faults that CI plays."""
+
+
+def name_fault(fault):
+    return f"{fault.kind.name.lower()}-{fault.seconds:g}"
 
 
 @contextmanager
@@ -38,16 +44,30 @@ def check_no_trace(cluster, fault):
     assert not problems, "\n".join(problems)
 
 
+class TestThreeNodes:
+    @pytest.fixture(scope="class")
+    @classmethod
+    def cluster(cls, kube_programs):
+        with run_cluster(3) as opened:
+            yield opened
+
+    @pytest.mark.parametrize(
+        "fault",
+        [fault if fault in USUAL else pytest.param(fault, marks=pytest.mark.long) for fault in FAULTS],
+        ids=name_fault,
+    )
+    def test_afterwards_nothing_has_changed(self, cluster, fault):
+        check_no_trace(cluster, fault)
+
+
 @pytest.mark.long
-class TestEachSize:
-    @pytest.fixture(scope="class", params=[2, 3, 4], ids="{}-nodes".format)
+class TestOtherSizes:
+    @pytest.fixture(scope="class", params=[2, 4], ids="{}-nodes".format)
     @classmethod
     def cluster(cls, request, kube_programs):
         with run_cluster(request.param) as opened:
             yield opened
 
-    @pytest.mark.parametrize(
-        "fault", FAULTS, ids=lambda fault: f"{fault.kind.name.lower()}-{fault.seconds:g}"
-    )
+    @pytest.mark.parametrize("fault", FAULTS, ids=name_fault)
     def test_afterwards_nothing_has_changed(self, cluster, fault):
         check_no_trace(cluster, fault)
