@@ -25,5 +25,6 @@ its peers detect that it is away, as after a crash.
 
 A starting speaker learns of the away nodes from its peers, in the messages that name the owners of VIPs.
 
-Start with `view.py`, which combines `gossip.py`, the members' `metadata.py` and `away_nodes.py`.
+Start with `view.py`, which combines `gossip.py`, the members' `metadata.py` and `away_nodes.py`.  The view
+moves VIPs.  All steps that cannot be undone wait for the conclusions of `absences.py` and `roll_call.py`.
 """
