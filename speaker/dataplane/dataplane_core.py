@@ -226,9 +226,9 @@ class DataPlaneCore:
         yield from pings
         for gateway in self.absences.roll_call.asked_gateways if pings else ():
             # By ARP or NDP, because a router may drop pings.  The request cannot wait for the budget.
-            if interface := self.own.interfaces.subnets.find_interface(gateway):
+            if interfaces := self.own.interfaces.find_gateway_interfaces(gateway):
                 self.ownership.budget.spend(FrameKind.REQUEST, now)
-                yield ResolveNode(Target(gateway, b""), frozenset({interface}))
+                yield ResolveNode(Target(gateway, b""), interfaces)
 
     def _ping_nodes(self, now: float) -> Effects:
         """Send the pings that are due to nodes whose speaker is silent, and act on the results."""
@@ -479,7 +479,7 @@ class DataPlaneCore:
 
     def set_links(self, interfaces: LinkState, now: float) -> Effects:
         self.own.interfaces = self.peers.interfaces = interfaces
-        gateways = filter(interfaces.subnets.find_interface, interfaces.default_gateways)
+        gateways = filter(interfaces.find_gateway_interfaces, interfaces.default_gateways)
         self.absences.roll_call.set_gateways(tuple(gateways))
         yield from self._publish_metadata(now)
         yield from self._emit(self.ownership.update_subnets(interfaces.subnets, now), now)

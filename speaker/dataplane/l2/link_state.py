@@ -6,6 +6,8 @@ this node has no working interface, so that other nodes take them over.
 
 from __future__ import annotations
 
+from ipaddress import ip_address
+
 import msgspec
 
 from crier.net.packets import ip_to_bytes
@@ -25,6 +27,13 @@ class LinkState(msgspec.Struct, frozen=True):
 
     def list_ipv6_lans(self) -> set[str]:
         return {link.name for link in self.links if link.on_lan and link.ndp}
+
+    def find_gateway_interfaces(self, gateway: bytes) -> frozenset[str]:
+        """Return the interfaces on which to ask for a gateway.  A link-local address shows no LAN."""
+        if len(gateway) != IPV4 and ip_address(gateway).is_link_local:
+            return frozenset(self.list_ipv6_lans())
+        interface = self.subnets.find_interface(gateway)
+        return frozenset({interface} if interface else ())
 
     def list_siblings(self, interface: str) -> set[str]:
         """Return an interface and all others with its MAC address, such as the VLANs of one port."""

@@ -54,9 +54,8 @@ def read_routes() -> KernelRoutes:
                 subnet = Subnet.of(route.destination, route.prefix)
                 on_link.setdefault(route.hops[0].interface, set()).add(subnet)
             for hop in route.hops:
-                # No Service gets a link-local address, so such a gateway does not matter.
-                if hop.gateway and not (address := ip_address(hop.gateway)).is_link_local:
-                    gateways.add(Gateway(str(address), is_default))
+                if hop.gateway:
+                    gateways.add(Gateway(str(ip_address(hop.gateway)), is_default))
     return KernelRoutes(on_link, frozenset(gateways))
 
 

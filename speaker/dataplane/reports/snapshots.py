@@ -265,8 +265,10 @@ class StatusReports:
             self.subnets, self.links = subnets, links
             self._needs_all_vips = True
             self.outbox.request_snapshot("addresses")
-        if self._gateways != self._l2.gateways:
-            self._gateways = self._l2.gateways
+        # No Service gets a link-local address, so such a gateway does not matter to the control plane.
+        gateways = frozenset(each for each in self._l2.gateways if not ip_address(each.address).is_link_local)
+        if self._gateways != gateways:
+            self._gateways = gateways
             self.outbox.request_snapshot("addresses")
 
     def hello(self, starts: int) -> Hello:

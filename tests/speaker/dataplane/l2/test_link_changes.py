@@ -263,6 +263,6 @@ def test_the_gateways_of_all_tables_and_next_hops_are_found() -> None:
         found = json.loads(
             a.run(sys.executable, "-c", COMMON + "print(json.dumps(dict(read_routes().gateways)))")
         )
-    # True marks a default gateway.  Routes of a routing daemon and link-local gateways are left out.
+    # True marks a default gateway.  Routes of a routing daemon are left out.
     defaults = dict.fromkeys(("10.77.0.2", "10.77.0.3", "10.77.0.4", "fd77::7"), True)
-    assert found == {**defaults, "10.77.0.5": False}
+    assert found == {**defaults, "10.77.0.5": False, "fe80::1": False}
