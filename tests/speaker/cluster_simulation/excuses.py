@@ -1,0 +1,80 @@
+"""Lists all exceptions of the oracles.  The docstring of each quotes the manual's sentence that grants it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from speaker.dataplane.ownership.pauses import MAX_PAUSES
+from tests.speaker.cluster_simulation.connections import Connection, Target
+from tests.speaker.cluster_simulation.world import World
+
+SHARING_TIME: Final = 3.0
+"""Seconds that a node needs to tell its backups of a connection, and a new speaker to meet its peers."""
+
+
+def _lacked_speaker(world: World, name: str, begin: float, end: float) -> bool:
+    return any(span.begin < end and begin < span.end for span in world.machines[name].without_speaker)
+
+
+def _has_lost_first_node(connection: Connection) -> bool:
+    return connection.first_node in connection.lost
+
+
+def moved_without_persistence(world: World, connection: Connection) -> bool:
+    """Apply connections.md: "Each move of an address resets its connections."."""
+    has_moved = world.connections.owners[connection.pod.service] != connection.first_node
+    return not world.site.has_persistence and connection.target is Target.VIP and has_moved
+
+
+def waits_without_persistence(world: World, connection: Connection) -> bool:
+    """Apply failover.md: "The clients of a node without connection persistence" learn only when they send."""
+    return not world.site.has_persistence and _has_lost_first_node(connection)
+
+
+def connected_just_before_the_death(world: World, connection: Connection) -> bool:
+    """Apply failover.md: so do "those that had connected less than 3 s before the death".
+
+    These seconds count only while the node can tell another one.
+    """
+    if not _has_lost_first_node(connection) or connection.backups:
+        return False
+    lost_at = connection.lost[connection.first_node]
+    was_disturbed = any(
+        event.at < lost_at and connection.opened_at < event.end + SHARING_TIME for event in world.story.events
+    )
+    return lost_at < connection.opened_at + SHARING_TIME or was_disturbed or world.site.size == 1
+
+
+def speaker_started_after_the_death(world: World, connection: Connection) -> bool:
+    """Apply failover.md: "A node whose speaker has started after the death" is left out."""
+    first = connection.first_node
+    helpers = connection.backups if _has_lost_first_node(connection) else {first}
+    lost_at = connection.lost.get(first) or connection.lost[connection.pod.node]
+    return bool(helpers) and all(
+        _lacked_speaker(world, name, lost_at - SHARING_TIME, world.now) for name in helpers
+    )
+
+
+def dead_node_had_no_speaker(world: World, connection: Connection) -> bool:
+    """Apply failover.md: "Nothing helps if the dead node had no speaker, because nobody watches it."."""
+    return any(_lacked_speaker(world, name, at - SHARING_TIME, at) for name, at in connection.lost.items())
+
+
+def vip_waits_without_persistence(world: World) -> bool:
+    """Apply failover.md: after a move that would reset connections, "the VIP does not return"."""
+    return not world.site.has_persistence
+
+
+def node_keeps_failing(world: World) -> bool:
+    """Apply failover.md: VIPs return to a node "unless that is its fourth failure in ten minutes"."""
+    return len(world.story.events) > MAX_PAUSES
+
+
+FOR_RESETS: Final = (moved_without_persistence,)
+FOR_HANGING_CLIENTS: Final = (
+    waits_without_persistence,
+    connected_just_before_the_death,
+    speaker_started_after_the_death,
+    dead_node_had_no_speaker,
+)
+FOR_MOVED_VIPS: Final = (vip_waits_without_persistence, node_keeps_failing)

@@ -1,0 +1,122 @@
+"""Says what must hold in each story.  An oracle yields a sentence for each violation."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from tests.speaker.cluster_simulation import excuses
+from tests.speaker.cluster_simulation.connections import Connection, Target
+from tests.speaker.cluster_simulation.stories import Kind
+from tests.speaker.cluster_simulation.world import World
+
+
+class Rule(NamedTuple):
+    """When Crier may end a connection whose node is unreachable, and when it must."""
+
+    needs_dropped_pod: bool
+    """True if it may do so only after Kubernetes has dropped the pod."""
+    plain_limit: float
+    """Seconds beyond the wait within which it must, if one of three or more nodes fails, and nothing else."""
+    limit: float
+    """The same in any story.  That covers the 40 s without a majority, and Kubernetes' own time."""
+
+
+RULES: Final = {
+    Target.VIP: Rule(needs_dropped_pod=False, plain_limit=5.0, limit=75.0),
+    Target.CLUSTER_IP: Rule(needs_dropped_pod=False, plain_limit=5.0, limit=75.0),
+}
+TOLERANCE: Final = 0.5
+"""Seconds by which a speaker may overestimate a silence, because it notices the node's return later."""
+RECORDED_TIME: Final = 10.0
+"""Seconds of a node's failure that the record must not miss."""
+MAX_DISAGREEMENT: Final = 130.0
+"""Seconds for which a node may count as silent although it replies, and its Node is ready."""
+
+
+def no_needless_reset(world: World) -> Iterator[str]:
+    """Check that a connection ends only if one of its nodes was unreachable for the wait, or has rebooted."""
+    for connection, cause in world.connections.resets:
+        if connection.lost or any(excuse(world, connection) for excuse in excuses.FOR_RESETS):
+            continue
+        nodes, since = (connection.first_node, connection.pod.node), connection.opened_at
+        longest = max(world.lan.measure_longest_absence(name, since, world.now) for name in nodes)
+        if longest < world.site.wait - TOLERANCE:
+            yield f"{connection} was reset by {cause}, but its nodes were unreachable for {longest:.1f} s"
+        elif RULES[connection.target].needs_dropped_pod and connection.pod in world.kubernetes.view.pods:
+            yield f"{connection} was reset by {cause}, but its pod is still ready"
+
+
+def list_hanging(world: World) -> list[Connection]:
+    """Return the lost connections whose clients must still learn of that."""
+    lost = (each for each in world.connections.open.values() if each.lost)
+    return [each for each in lost if not any(excuse(world, each) for excuse in excuses.FOR_HANGING_CLIENTS)]
+
+
+def no_client_hangs(world: World) -> Iterator[str]:
+    """Check that the client of a lost connection learns of that, once a new connection could succeed."""
+    events = world.story.events
+    is_plain = world.site.size > 2 and len(events) == 1 and len(events[0].nodes) == 1
+    for each in world.connections.open.values():
+        if each.lost:
+            rule, seconds = RULES[each.target], world.now - each.replaceable_since
+            limit = world.site.wait + (rule.plain_limit if is_plain else rule.limit)
+            if seconds > limit and not any(excuse(world, each) for excuse in excuses.FOR_HANGING_CLIENTS):
+                yield f"{each} hangs, although a new one could have succeeded for {seconds:.0f} s"
+
+
+def no_working_node_is_silent(world: World) -> Iterator[str]:
+    """Check that the record does not call a node silent for good only because it lacks its speaker."""
+    if world.now < MAX_DISAGREEMENT:
+        return
+    for plane in world.list_control_planes():
+        for name in sorted(plane.record.silent_nodes):
+            # A late speaker is the only fault that may have lasted.
+            last_fault = max(
+                event.at + event.seconds if event.kind is Kind.POWER_OFF else event.end
+                for event in world.story.events
+                if event.at <= world.now
+            )
+            ready_since = world.kubernetes.ready_since.get(name, world.now)
+            if (
+                world.now
+                > max(last_fault, ready_since, world.machines[name].kubelet_due_at) + MAX_DISAGREEMENT
+            ):
+                yield f"{plane.name} calls {name} silent, although it has long been ready"
+
+
+def vips_stay(world: World, first_owners: Mapping[int, str]) -> Iterator[str]:
+    """Check that each VIP is where it was, if there were only short pauses and outages of the whole LAN."""
+    longest = max(world.lan.measure_longest_absence(name, 0.0, world.now) for name in world.names)
+    if (
+        any(event.kind not in (Kind.PAUSE, Kind.SWITCH_REBOOT) for event in world.story.events)
+        or longest >= world.site.wait - 2 * TOLERANCE
+        or any(excuse(world) for excuse in excuses.FOR_MOVED_VIPS)
+    ):
+        return
+    for service, owner in world.connections.owners.items():
+        if owner != first_owners[service]:
+            yield f"the VIP of s{service} has moved from {first_owners[service]} to {owner}"
+
+
+def record_has_failures(world: World) -> Iterator[str]:
+    """Check that the record has a long failure of one node, if nothing else has happened."""
+    if len(world.story.events) != 1 or world.site.size < 3:
+        return
+    (event,) = world.story.events
+    is_failure = event.kind in (Kind.PAUSE, Kind.HANG, Kind.POWER_OFF) and event.seconds >= RECORDED_TIME
+    subjects = {each.subject for machine in world.machines.values() for each in machine.incidents}
+    if is_failure and len(event.nodes) == 1 and f"n{event.nodes[0]}" not in subjects:
+        yield f"no speaker reports an incident of n{event.nodes[0]}"
+
+
+def nothing_remains(world: World) -> Iterator[str]:
+    """Check that no rule, timer or open incident remains, and that each VIP has one owner for good."""
+    for name in world.names:
+        if (plane := world.find_control_plane(name)) is None:
+            yield f"the speaker of {name} does not run"
+        else:
+            yield from (f"on {name}, {leftover}" for leftover in plane.list_leftovers())
+    for service, vip in enumerate(world.kubernetes.view.vips):
+        if (responders := world.responders(vip.address)) != [vip.placement]:
+            yield f"the VIP of s{service} is placed on {vip.placement}, but {responders} respond"
