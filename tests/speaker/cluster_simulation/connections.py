@@ -49,8 +49,9 @@ class Connection:
     """Since when it is lost, and a new connection could succeed."""
 
     def __str__(self) -> str:
+        habit = "busy" if self.keeps_sending else "idle"
         return (
-            f"the {'busy' if self.keeps_sending else 'idle'} connection {self.port} of {self.opened_at:.1f} s "
+            f"the {habit} connection {self.port} of {self.opened_at:.1f} s "
             f"through {self.first_node} and the {self.target.value} of s{self.pod.service} to {self.pod.node}"
         )
 

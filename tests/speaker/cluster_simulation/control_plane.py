@@ -279,11 +279,10 @@ class Persistence:
         paths.handle_replies(self._replies, world.now)
         self._replies.clear()
         frames = {link.index: world.count_frames(me) for link in paths.find_links_with_silent_paths()}
-        tests = paths.tick(world.now, frames)
-        for test in tests:
+        for test in paths.tick(world.now, frames):
             if world.machines[peer := test.mac.decode().strip()].has_program:
                 world.ask_kernel(me, peer, partial(self._replies.append, test.number))
-        self._timer.set(world.now + REPLY_DELAY if tests else paths.next_deadline())
+        self._timer.set(world.now + REPLY_DELAY if self._replies else paths.next_deadline())
         if paths.version != self._written_version:
             self._write()
 

@@ -60,6 +60,16 @@ def dead_node_had_no_speaker(world: World, connection: Connection) -> bool:
     return any(_lacked_speaker(world, name, at - SHARING_TIME, at) for name, at in connection.lost.items())
 
 
+def find_end_of_boot(world: World, connection: Connection) -> float:
+    """Apply failover.md: "The decision needs a real silence."  Return the time from which the limits count.
+
+    A kernel replies early in a boot, and only the new speaker shows that the node has rebooted.
+    """
+    machines = (world.machines[name] for name in connection.lost)
+    booted = (machine for machine in machines if not machine.power_faults)
+    return max((machine.speaker_started_at for machine in booted), default=0.0)
+
+
 def vip_waits_without_persistence(world: World) -> bool:
     """Apply failover.md: after a move that would reset connections, "the VIP does not return"."""
     return not world.site.has_persistence

@@ -77,7 +77,7 @@ class Kubernetes:
         self._heartbeats = dict.fromkeys(site.names, 0.0)
         self.ready_since = dict.fromkeys(site.names, 0.0)
         """Lacks the Nodes that are not ready."""
-        self.was_any_node_unready = False
+        self._reports: dict[int, str | None] = {}
         self.cordons: list[str] = []
         self.pods: list[Pod] = []
         self.pods_by_address: dict[bytes, Pod] = {}
@@ -112,9 +112,13 @@ class Kubernetes:
             self._create_pod(pod.service, target, now + self._site.pod_start)
         return evicted
 
-    def place(self, service: int, owner: str) -> None:
-        """Do the controller's part: let the placement follow the node that has taken a VIP for good."""
-        if self._orders[service][0] != owner and owner not in self.cordons:
+    def place(self, service: int, owner: str | None) -> None:
+        """Do the controller's part: let the placement follow the node that has taken a VIP for good.
+
+        A report needs some time to arrive, so it counts only if the next call repeats it.
+        """
+        before, self._reports[service] = self._reports.get(service), owner
+        if owner is not None and owner == before and owner not in self.cordons:
             self._orders[service] = (owner, *(name for name in self._orders[service] if name != owner))
 
     def skip_outage(self, now: float) -> None:
@@ -129,10 +133,10 @@ class Kubernetes:
                 self.ready_since.setdefault(name, now)
             elif now >= heartbeat + GRACE_TIME:
                 self.ready_since.pop(name, None)
-                self.was_any_node_unready = True
         self.pods = [pod for pod in self.pods if now < pod.dropped_at or pod.node not in reporting]
         for pod in self.pods:
             pod.is_reported_ready |= pod.exists and now >= pod.ready_at and pod.node in reporting
+            pod.is_reported_ready &= pod.node in self.ready_since
         self._publish()
 
     @property
@@ -142,7 +146,7 @@ class Kubernetes:
 
     def _publish(self) -> None:
         ready, cordoned = frozenset(self.ready_since), frozenset(self.cordons)
-        pods = tuple(pod for pod in self.pods if pod.is_reported_ready and pod.node in ready)
+        pods = tuple(pod for pod in self.pods if pod.is_reported_ready)
         if (state := (ready, cordoned, pods, tuple(self._orders))) == self._state:
             return
         self._state, names = state, self._site.names

@@ -59,7 +59,8 @@ def no_client_hangs(world: World) -> Iterator[str]:
     is_plain = world.site.size > 2 and len(events) == 1 and len(events[0].nodes) == 1
     for each in world.connections.open.values():
         if each.lost:
-            rule, seconds = RULES[each.target], world.now - each.replaceable_since
+            since = max(each.replaceable_since, excuses.find_end_of_boot(world, each))
+            rule, seconds = RULES[each.target], world.now - since
             limit = world.site.wait + (rule.plain_limit if is_plain else rule.limit)
             if seconds > limit and not any(excuse(world, each) for excuse in excuses.FOR_HANGING_CLIENTS):
                 yield f"{each} hangs, although a new one could have succeeded for {seconds:.0f} s"

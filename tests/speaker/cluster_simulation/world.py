@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import IPv4Address
+from math import inf
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -53,6 +54,8 @@ class Machine:
     has_kubelet: bool = True
     kubelet_due_at: float = 0.0
     speaker_due_at: float = 0.0
+    speaker_started_at: float = 0.0
+    """When the first speaker of this boot has started; infinite before that."""
     control_plane_due_at: float = 0.0
     control_plane: ControlPlane | None = None
     without_speaker: list[Span] = field(default_factory=list)
@@ -174,8 +177,10 @@ class World(SpeakerSimulation):
         reporting = {name for name in self.names if self.is_working(name) and self.reaches_api(name)}
         for service, vip in enumerate(self.kubernetes.view.vips):
             owners = [name for name in self.responders(vip.address) if name in reporting]
-            if len(owners) == 1 and not self.is_temporary(vip.address, owners[0]):
-                self.kubernetes.place(service, self.speakers[owners[0]].answering[vip.address])
+            is_final = len(owners) == 1 and not self.is_temporary(vip.address, owners[0])
+            self.kubernetes.place(
+                service, self.speakers[owners[0]].answering[vip.address] if is_final else None
+            )
         before = self.kubernetes.view
         self.kubernetes.update(reporting, self.now)
         if self.is_traced and (view := self.kubernetes.view) is not before:
@@ -198,6 +203,7 @@ class World(SpeakerSimulation):
             if not machine.has_kubelet or now < machine.speaker_due_at:
                 return
             self.trace(f"the speaker of {name} starts")
+            machine.speaker_started_at = min(machine.speaker_started_at, now)
             self.start(name)
             self._wake_pings()
         speaker = self.speakers[name]
@@ -278,6 +284,7 @@ class World(SpeakerSimulation):
     def _cut_power(self, name: str) -> None:
         machine = self.machines[name]
         machine.power_faults += 1
+        machine.speaker_started_at = inf
         machine.has_kubelet = machine.has_program = machine.has_silent_path = False
         machine.paths, machine.state_file = set(), ()
         machine.frozen_until = machine.paused_until = self.hosts[name].paused_until = 0.0
@@ -369,6 +376,10 @@ class World(SpeakerSimulation):
 
     def _handle_gateway_reply(self, speaker: Speaker) -> None:
         self.machines[speaker.name].frames += 1
+
+    def _join(self, speaker: Speaker, name: str) -> None:
+        if self.reaches(speaker.name, name):  # otherwise the list of members would be built in vain
+            super()._join(speaker, name)
 
     def _look(self) -> None:
         """Keep no records of the VIPs, because `Connections` follows them."""

@@ -1,0 +1,69 @@
+"""Whole clusters in virtual time: stories that once broke a promise, and random ones."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.speaker.cluster_simulation import shrinking
+from tests.speaker.cluster_simulation.runner import Failure, run_story
+from tests.speaker.cluster_simulation.site import Site
+from tests.speaker.cluster_simulation.stories import Event, Kind, Story, draw_story
+
+STORIES = {
+    "a node dies": Story(Site(), (Event(8, Kind.POWER_OFF, 60, (1,), delay=5),)),
+    "a node pauses": Story(Site(), (Event(8, Kind.PAUSE, 3.5, (1,)),)),
+    "the switch reboots": Story(Site(), (Event(8, Kind.SWITCH_REBOOT, 12),)),
+    "the switch reboots beside other guests": Story(
+        Site(has_guests=True), (Event(8, Kind.SWITCH_REBOOT, 12),)
+    ),
+    "the switch of twelve nodes on six hosts reboots": Story(
+        Site(size=12, nodes_per_host=2, services=(tuple(range(12)),)), (Event(8, Kind.SWITCH_REBOOT, 12),)
+    ),
+    "a port returns late": Story(Site(), (Event(8, Kind.SWITCH_REBOOT, 12, (1,), delay=7),)),
+    "a hiccup follows a reboot": Story(
+        Site(), (Event(8, Kind.POWER_OFF, 10, (1,), delay=5), Event(50.3, Kind.PAUSE, 0.4, (1,)))
+    ),
+    "a node reboots with the switch": Story(
+        Site(), (Event(8, Kind.SWITCH_REBOOT, 20), Event(8, Kind.POWER_OFF, 10, (1,), delay=15))
+    ),
+    "a node reboots faster than a raised wait": Story(
+        Site(wait=30), (Event(8, Kind.POWER_OFF, 15, (1,), delay=5),)
+    ),
+    "the only pod returns late": Story(
+        Site(pod_start=70, services=((1,),)), (Event(8, Kind.POWER_OFF, 15, (1,), delay=5),)
+    ),
+    "a node hangs": Story(Site(), (Event(8, Kind.HANG, 12, (1,)),)),
+    "a node returns without its speaker": Story(Site(), (Event(8, Kind.POWER_OFF, 15, (1,), delay=160),)),
+}
+
+
+def check(story):
+    if failure := run_story(story):
+        story, failure = shrinking.shrink(story, failure)
+        pytest.fail(f"seed {story.seed}\n{story}\n{failure}", pytrace=False)
+
+
+@pytest.mark.parametrize("name", STORIES)
+def test_the_promises_hold_if(name):
+    failure = run_story(STORIES[name])
+    assert failure is None, f"\n{STORIES[name]}\n{failure}"
+
+
+@pytest.mark.parametrize("seed", range(600))
+def test_the_promises_hold_in_a_random_story(seed):
+    check(draw_story(seed))
+
+
+def test_a_story_has_the_same_timeline_each_time():
+    first, second = [], []
+    run_story(STORIES["a node dies"], first.append)
+    run_story(STORIES["a node dies"], second.append)
+    assert first == second
+    assert any("is reset by" in line for line in first)
+
+
+def test_a_failing_story_shrinks_to_its_essential_event(monkeypatch):
+    failure, hang = Failure("oracle", 0.0, ""), Event(8, Kind.HANG, 12, (1,))
+    monkeypatch.setattr(shrinking, "run_story", lambda story: failure if hang in story.events else None)
+    story = Story(Site(size=20, has_guests=True), (hang, Event(9, Kind.SPLIT, 5, (7,))))
+    assert shrinking.shrink(story, failure) == (Story(Site(), (hang,)), failure)
