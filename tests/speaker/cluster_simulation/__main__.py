@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import sys
 import time
 from collections import Counter
@@ -46,6 +47,7 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> int:
     options = parse_arguments()
+    gc.freeze()  # or each full collection would visit all modules
     is_single = options.seed is not None
     seeds = [options.seed] if is_single else range(options.first, options.first + options.count)
     run = partial(run_seed, size=options.nodes, shrinks=not options.no_shrink)

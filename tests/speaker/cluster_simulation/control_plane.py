@@ -10,6 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from crier.kube.model.incidents import Kind as IncidentKind
 from speaker.dataplane.reports.members import MemberReport
+from speaker.features.bgp_failover.bidder import HIGHEST_MED, Bidder
+from speaker.features.bgp_failover.participants import Participants
+from speaker.features.bgp_failover.publisher import Publisher
 from speaker.features.dead_nodes import probes
 from speaker.features.dead_nodes.plan import Plan, make_plan
 from speaker.features.dead_nodes.port_pods import Inputs
@@ -26,7 +29,7 @@ from speaker.features.waiting_clients.feature import SCAN_INTERVAL
 from speaker.features.waiting_clients.lists import Request, Update
 from speaker.features.waiting_clients.sharing import Sharing
 from speaker.ipc.messages import LanLink, Members
-from tests.speaker.cluster_simulation.kubernetes import POOLS, View, find_node_address, find_vip
+from tests.speaker.cluster_simulation.kubernetes import BGP_PEER, POOLS, View, find_node_address, find_vip
 
 if TYPE_CHECKING:
     from tests.speaker.cluster_simulation.world import World
@@ -69,7 +72,8 @@ class ControlPlane:
         self.detour, self.record = Detour(self), Record(self)
         self.persistence = Persistence(self) if world.site.has_persistence else None
         self.waiting_clients = WaitingClients(self) if world.site.has_persistence else None
-        features = (self.detour, self.persistence, self.waiting_clients, self.record)
+        self.bgp_failover = BgpFailover(self) if world.site.has_bgp else None
+        features = (self.detour, self.persistence, self.waiting_clients, self.record, self.bgp_failover)
         self._features = [each for each in features if each is not None]
         self.request_members()
 
@@ -407,3 +411,46 @@ class Record:
         )
         if self._timer.due_at < inf:
             yield "the record has a timer"
+
+
+class BgpFailover:
+    """Drives `Bidder` and `Publisher` as the feature of this name does."""
+
+    def __init__(self, plane: ControlPlane) -> None:
+        self._plane, self._world = plane, plane.world
+        self._participants = Participants()
+        self._participants.set_peers([BGP_PEER])
+        self._publisher = Publisher(plane.name, plane.speaker.core.own.bid)
+        self._bidder: Bidder | None = None
+        self._timer = Timer(plane, self._update)
+
+    @property
+    def med(self) -> int | None:
+        return self._bidder and self._bidder.meds.get(BGP_PEER.name)
+
+    def handle_members(self, members: Members, now: float) -> None:
+        if members.complete and self._bidder is None:
+            self._bidder = Bidder(self._plane.name, self._publisher.published, HIGHEST_MED - int(now), now)
+        if self._bidder is not None:
+            self._timer.set()
+
+    def _update(self) -> None:
+        plane, now, participants, bidder = self._plane, self._world.now, self._participants, self._bidder
+        nodes, core = plane.view.nodes, plane.speaker.core
+        speakers = participants.list_speakers(plane.members.members, nodes.keys(), nodes)
+        del speakers[plane.name]
+        would_reset = bool(core.own.failover_time.awaited_nodes)
+        bidder.update(
+            participants.names, speakers, participants.stale_route_time, now, would_reset=would_reset
+        )
+        if self._publisher.publish_if_due(bidder.bid, speakers, now):
+            self._world.perform(plane.speaker, core.set_bid(self._publisher.published, now))
+        self._timer.set(min(bidder.next_deadline, self._publisher.due_at))
+
+    def list_leftovers(self) -> Iterator[str]:
+        if self._bidder is None or self._bidder.is_outbidding or self._bidder.blocking_nodes:
+            yield "failover by gossip still waits for a node"
+        elif not self._bidder.bid.is_held_down:  # a hold-down outlasts the story
+            lowest = min(plane.bgp_failover.med or inf for plane in self._world.list_control_planes())
+            if self.med != lowest:
+                yield f"the MED is {self.med} instead of {lowest}"

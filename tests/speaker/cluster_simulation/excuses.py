@@ -21,7 +21,7 @@ def _has_lost_first_node(connection: Connection) -> bool:
 
 
 def moved_without_persistence(world: World, connection: Connection) -> bool:
-    """Apply connections.md: "Each move of an address resets its connections."."""
+    """Apply connections.md: "Each move of an address resets its connections"."""
     has_moved = world.connections.owners[connection.pod.service] != connection.first_node
     return not world.site.has_persistence and connection.target is Target.VIP and has_moved
 
@@ -56,7 +56,7 @@ def speaker_started_after_the_death(world: World, connection: Connection) -> boo
 
 
 def dead_node_had_no_speaker(world: World, connection: Connection) -> bool:
-    """Apply failover.md: "Nothing helps if the dead node had no speaker, because nobody watches it."."""
+    """Apply failover.md: "Nothing helps if the dead node had no speaker, because nobody watches it"."""
     return any(_lacked_speaker(world, name, at - SHARING_TIME, at) for name, at in connection.lost.items())
 
 
@@ -80,6 +80,11 @@ def node_keeps_failing(world: World) -> bool:
     return len(world.story.events) > MAX_PAUSES
 
 
+def node_was_not_ready(world: World) -> bool:
+    """Apply placement.md: a VIP moves if "its node is cordoned".  A Node that is not ready counts as such."""
+    return world.kubernetes.has_given_up_node
+
+
 FOR_RESETS: Final = (moved_without_persistence,)
 FOR_HANGING_CLIENTS: Final = (
     waits_without_persistence,
@@ -87,4 +92,4 @@ FOR_HANGING_CLIENTS: Final = (
     speaker_started_after_the_death,
     dead_node_had_no_speaker,
 )
-FOR_MOVED_VIPS: Final = (vip_waits_without_persistence, node_keeps_failing)
+FOR_MOVED_VIPS: Final = (vip_waits_without_persistence, node_keeps_failing, node_was_not_ready)

@@ -11,6 +11,8 @@ from ipaddress import IPv4Address
 from math import inf
 from typing import Final, NamedTuple
 
+from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
+from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.endpoints import EndpointNodes
 from crier.kube.model.node import Node
 from crier.kube.model.pool import PoolIndex, PoolObject, read_pools
@@ -26,6 +28,11 @@ STATUS_DELAY: Final = 2.0
 PORT: Final = 80
 _POOL: Final = {"metadata": {"name": "lan", "namespace": "x"}, "spec": {"addresses": ["192.0.2.0/24"]}}
 POOLS: Final = PoolIndex(read_pools([PoolObject.decode(json.dumps(_POOL).encode())])[0])
+_BGP_PEER: Final = {
+    "metadata": {"name": "tor", "namespace": "x", "annotations": {GOSSIP_FAILOVER_ANNOTATION: "true"}},
+    "spec": {"myASN": 1, "peerASN": 2, "peerAddress": "192.0.2.254"},
+}
+BGP_PEER: Final = BgpPeerObject.decode(json.dumps(_BGP_PEER).encode())
 
 
 @cache
@@ -64,8 +71,8 @@ class View(NamedTuple):
     pods: tuple[Pod, ...]
     """The ready pods."""
     vips: tuple[Vip, ...]
-    cordoned: frozenset[str]
     leaving: frozenset[str]
+    """The nodes that are cordoned or not ready."""
 
 
 class Kubernetes:
@@ -77,6 +84,7 @@ class Kubernetes:
         self._heartbeats = dict.fromkeys(site.names, 0.0)
         self.ready_since = dict.fromkeys(site.names, 0.0)
         """Lacks the Nodes that are not ready."""
+        self.has_given_up_node = False
         self._reports: dict[int, str | None] = {}
         self.cordons: list[str] = []
         self.pods: list[Pod] = []
@@ -133,6 +141,7 @@ class Kubernetes:
                 self.ready_since.setdefault(name, now)
             elif now >= heartbeat + GRACE_TIME:
                 self.ready_since.pop(name, None)
+                self.has_given_up_node = True
         self.pods = [pod for pod in self.pods if now < pod.dropped_at or pod.node not in reporting]
         for pod in self.pods:
             pod.is_reported_ready |= pod.exists and now >= pod.ready_at and pod.node in reporting
@@ -158,7 +167,6 @@ class Kubernetes:
             slices=tuple(_make_slice(service, own) for service, own in enumerate(by_service)),
             pods=pods,
             vips=tuple(self._make_vip(service, own, leaving) for service, own in enumerate(by_service)),
-            cordoned=cordoned,
             leaving=leaving,
         )
 

@@ -73,7 +73,8 @@ class Network:
         self._voters = self.working or self._voters
         for number, name in enumerate(self._names):
             is_reached = name in running and all(self.connects(name, other) for other in self.working)
-            is_excused = self._is_late(number) and now < self._outage_ended_at + LATE_PORT_TIME
+            is_late = name in running and self._is_late(number)
+            is_excused = is_late and now < self._outage_ended_at + LATE_PORT_TIME
             self._record(name, now, is_absent=bool(self.working) and not is_reached and not is_excused)
 
     def _list(self, kind: Kind) -> list[Event]:

@@ -19,6 +19,7 @@ _SITE_FIELDS: Final = (
     "has_gateway",
     "wait",
     "has_persistence",
+    "has_bgp",
     "pod_start",
 )
 

@@ -11,10 +11,10 @@ SIZES: Final = {
     (2, 2): 20,
     (3, 3): 38,
     (4, 4): 18,
-    (5, 6): 14,
-    (7, 12): 6.5,
-    (13, 20): 1.3,
-    (21, 50): 0.2,
+    (5, 6): 11,
+    (7, 12): 3.5,
+    (13, 20): 0.5,
+    (21, 50): 0.1,
 }
 """The weight of each range of sizes.  The cost of a story grows with the square of the size."""
 
@@ -32,6 +32,8 @@ class Site:
     wait: float = 5.0
     """`--connection-wait`."""
     has_persistence: bool = True
+    has_bgp: bool = False
+    """True if a BGPPeer has failover by gossip.  The clients use layer 2 all the same."""
     pod_start: float = 3.0
     """Seconds from the start of a pod until it is ready."""
     services: tuple[tuple[int, ...], ...] = ((0, 1, 2),)
@@ -56,6 +58,7 @@ class Site:
             not self.has_gateway and "no gateway",
             f"a wait of {self.wait:g} s",
             not self.has_persistence and "no persistence",
+            self.has_bgp and "failover by gossip",
             f"pods start in {self.pod_start:g} s",
             *(f"s{number} has pods on {name_nodes(pods)}" for number, pods in enumerate(self.services)),
         )
@@ -79,6 +82,7 @@ def draw_site(rng: random.Random, size: int | None = None) -> Site:
         has_gateway=rng.random() < 0.8,
         wait=rng.choice((5.0, 5.0, 5.0, 5.0, 5.0, 10.0, 30.0)),
         has_persistence=rng.random() < 0.9,
+        has_bgp=rng.random() < 0.2,
         pod_start=rng.choice((2.0, 3.0, 3.0, 10.0, 10.0, 70.0)),
         services=tuple(tuple(sorted(rng.sample(range(size), min(size, count)))) for count in pod_counts),
     )

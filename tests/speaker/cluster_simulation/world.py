@@ -353,7 +353,7 @@ class World(SpeakerSimulation):
             generation=1 + int(self.now / STEP),
             node_count=self.site.size,
             leaving=view.leaving,
-            cordoned=view.cordoned,
+            cordoned=view.leaving,
         )
         for vip in view.vips:
             state.add(vip, ip_to_bytes(vip.address), name)
