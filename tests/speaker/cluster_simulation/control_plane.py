@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 LINK_INDEX: Final = 2
 IPC_DELAY: Final = 0.002
 """Seconds until a report of the data plane reaches the features."""
+MEMBER_TIME: Final = 0.001
+"""Seconds that the features need for each member in a report.  Changes of that time make one next report."""
 
 
 class Timer:
@@ -67,6 +69,7 @@ class ControlPlane:
         self.rng = random.Random(f"{world.seed} {self.name} {world.now}")
         self.started_at, self._has_ended = world.now, False
         self.members: Members | None = None
+        self._busy_until = 0.0
         self._member_report = MemberReport(self.name)
         self._members_timer = Timer(self, self._handle_members)
         self.detour, self.record = Detour(self), Record(self)
@@ -94,7 +97,7 @@ class ControlPlane:
         self.world.call_at(at, call)
 
     def request_members(self) -> None:
-        self._members_timer.set(self.world.now + IPC_DELAY)
+        self._members_timer.set(max(self.world.now + IPC_DELAY, self._busy_until))
 
     def _build_members(self) -> Members:
         """Return the report as `StatusReports` builds it."""
@@ -114,6 +117,7 @@ class ControlPlane:
 
     def _handle_members(self) -> None:
         before, self.members = self.members, self._build_members()
+        self._busy_until = self.world.now + MEMBER_TIME * len(self.members.members)
         if self.world.is_traced and _describe(before) != (text := _describe(self.members)):
             self.world.trace(f"{self.name} is {text}")
         for feature in self._features:

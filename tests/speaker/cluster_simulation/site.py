@@ -17,6 +17,8 @@ SIZES: Final = {
     (21, 50): 0.1,
 }
 """The weight of each range of sizes.  The cost of a story grows with the square of the size."""
+MAX_BGP_SIZE: Final = 20
+"""Limit for a site with failover by gossip.  Each speaker's bid makes all others review all members."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +84,7 @@ def draw_site(rng: random.Random, size: int | None = None) -> Site:
         has_gateway=rng.random() < 0.8,
         wait=rng.choice((5.0, 5.0, 5.0, 5.0, 5.0, 10.0, 30.0)),
         has_persistence=rng.random() < 0.9,
-        has_bgp=rng.random() < 0.2,
+        has_bgp=rng.random() < 0.2 and size <= MAX_BGP_SIZE,
         pod_start=rng.choice((2.0, 3.0, 3.0, 10.0, 10.0, 70.0)),
         services=tuple(tuple(sorted(rng.sample(range(size), min(size, count)))) for count in pod_counts),
     )
