@@ -7,21 +7,32 @@ other speakers' addresses.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from msgspec.structs import replace
 
 from crier.election.moves import find_ready_nodes, loses_vips_with_speaker
+from crier.kube.model.node import Node
 from crier.ops import logs
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.node_facts.collect import FactCollector
 from speaker.controlplane.planner import Planner
+from speaker.ipc.absences import Absence
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import AbsentNodes, DesiredState, Seeds
 
 log = logs.get(__name__)
+
+
+def describe_absent_nodes(
+    absences: Iterable[Absence], nodes: Mapping[str, Node], *, is_current: bool
+) -> AbsentNodes:
+    """Return what Kubernetes says about the missing nodes.  `is_current`: the watch of `nodes` works."""
+    absent = {each.node for each in absences}
+    ready = (name for name in absent if is_current and name in nodes and nodes[name].ready)
+    return AbsentNodes(frozenset(ready), deleted=frozenset(name for name in absent if name not in nodes))
 
 
 class StateSender:
@@ -110,12 +121,10 @@ class StateSender:
 
     def send_absent_nodes(self) -> None:
         """Tell the data plane what Kubernetes says about the missing nodes, if that has changed."""
-        absent, nodes = {each.node for each in self._dataplane.absences}, self._watches.nodes
-        if not absent or not nodes.synced:
+        absences, nodes = self._dataplane.absences, self._watches.nodes
+        if not absences or not nodes.synced:
             return
-        ready = (name for name in absent if name in nodes.objects and nodes.objects[name].ready)
-        deleted = frozenset(name for name in absent if name not in nodes.objects)
-        message = AbsentNodes(frozenset(ready if self._watches.is_current else ()), deleted)
+        message = describe_absent_nodes(absences, nodes.objects, is_current=self._watches.is_current)
         if message != self._absent_nodes:
             self._absent_nodes = message
             self._send(message)

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from enum import Enum
+from typing import Final
 
 import msgspec
 
@@ -48,6 +49,9 @@ class NodeState(Enum):
     """It has replied for long without a speaker, and Kubernetes sees no fault.  It counts as working."""
     REMOVED = "removed"
     """It is dead, and its Node is deleted."""
+
+
+ENDED_STATES: Final = {NodeState.RETURNED, NodeState.REBOOTED, NodeState.UNWATCHED, NodeState.REMOVED}
 
 
 class Absence(msgspec.Struct, frozen=True, gc=False):

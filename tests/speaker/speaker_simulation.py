@@ -88,7 +88,7 @@ class Speaker(Delegate):
         """None until gossip is open."""
         rng = random.Random(f"{simulation.seed} {self.name} {simulation.now}")
         self.core = DataPlaneCore(settings, self._look_up, simulation.now, rng)
-        self.core.boot_id = simulation.boot_ids[self.name]
+        self.started_at, self.core.boot_id = simulation.now, simulation.boot_ids[self.name]
         self.ownership, self.peers = self.core.ownership, self.core.peers
         self.metadata = b""
         self.reached = self.stops = self.must_leave = False

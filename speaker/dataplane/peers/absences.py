@@ -46,7 +46,7 @@ from speaker.dataplane.peers.away_nodes import AwayNodes
 from speaker.dataplane.peers.pinger import ROUTED, Target
 from speaker.dataplane.peers.roll_call import ROUND_INTERVAL, RollCall
 from speaker.dataplane.peers.view import PeerView, PingNode
-from speaker.ipc.absences import Absence, NodeState, OwnSide
+from speaker.ipc.absences import ENDED_STATES, Absence, NodeState, OwnSide
 from speaker.ipc.messages import AbsentNodes
 
 FIRST_ROUND_DELAY: Final = 0.25
@@ -67,7 +67,6 @@ KEEP_TIME: Final = 60.0
 """Seconds for which an ended absence is still reported, so that a restarted control plane sees it."""
 MAX_NODES: Final = 8192
 
-_ENDED: Final = {NodeState.RETURNED, NodeState.REBOOTED, NodeState.UNWATCHED, NodeState.REMOVED}
 _WITHOUT_FAULT: Final = {NodeState.AWAY, NodeState.RETURNING}
 _WAS_SILENT: Final = {NodeState.SILENT, NodeState.DEAD, NodeState.REPLYING}
 _PINGED: Final = {NodeState.HUNG, NodeState.STOPPING, NodeState.SILENT, NodeState.REPLYING}
@@ -161,7 +160,7 @@ class Absences:
     def _begin(self, name: str, before: PeerView, now: float) -> None:
         """Open an absence, unless the node has an open one."""
         node = self._nodes.get(name)
-        if node is not None and node.state not in _ENDED:
+        if node is not None and node.state not in ENDED_STATES:
             return
         if node is not None and node.state is NodeState.REBOOTED:
             put_as_newest(self._reboots, name, node, MAX_NODES)
@@ -222,7 +221,7 @@ class Absences:
             name: node for name, node in self._reboots.items() if now < node.changed_at + KEEP_TIME
         }
         for name, node in tuple(self._nodes.items()):
-            if node.state not in _ENDED:
+            if node.state not in ENDED_STATES:
                 self._review(node, now)
             elif now >= node.changed_at + KEEP_TIME:
                 del self._nodes[name]
@@ -269,7 +268,7 @@ class Absences:
         running = (view.members[name] for name in (_list_running(view) & view.members.keys()) - {self._me})
         voters = {ip_to_bytes(member.address): member.port for member in running}
         for name, node in self._nodes.items():
-            may_be_alive = node.state not in _ENDED and node.state is not NodeState.DEAD
+            may_be_alive = node.state not in ENDED_STATES and node.state is not NodeState.DEAD
             if may_be_alive and node.address and name not in self._kubernetes.deleted:
                 voters.setdefault(node.address, node.port)
         return voters
@@ -282,7 +281,7 @@ class Absences:
         )
 
     def _find_next_round(self, now: float) -> float:
-        times = [node.changed_at + KEEP_TIME for node in self._select(*_ENDED)]
+        times = [node.changed_at + KEEP_TIME for node in self._select(*ENDED_STATES)]
         deadlines = [deadline for node in self._nodes.values() for deadline in self._list_deadlines(node)]
         times += (deadline for deadline in deadlines if deadline > self.roll_call.asked_at)
         if self._needs_roll_call or self._select(NodeState.RETURNING):
@@ -311,7 +310,7 @@ class Absences:
     def _review_outdated(self, now: float) -> None:
         outdated, self._outdated = self._outdated, set()
         for node in filter(None, map(self._nodes.get, outdated)):
-            if node.state not in _ENDED:
+            if node.state not in ENDED_STATES:
                 self._review(node, now)
         if outdated:
             self._due_at = min(self._due_at, now + FIRST_ROUND_DELAY)
@@ -362,7 +361,7 @@ class Absences:
         before, is_overdue = node.state, node.absence.is_overdue
         if state is before:
             return
-        if state in _WITHOUT_FAULT or state in _ENDED:
+        if state in _WITHOUT_FAULT or state in ENDED_STATES:
             node.fault_since = inf
         elif before in _WITHOUT_FAULT or (state is NodeState.SILENT and before not in _WAS_SILENT):
             node.fault_since, is_overdue = (

@@ -34,7 +34,13 @@ from speaker.features.dead_nodes.kube_proxy_view import KubeProxyView
 from speaker.features.dead_nodes.plan import Plan, make_plan
 from speaker.features.dead_nodes.port_pods import Inputs
 from speaker.features.dead_nodes.status import DetourStatus, choose_rules
-from speaker.features.dead_nodes.timeline import PROBE_INTERVAL, Phase, Timeline, find_forgetting_time
+from speaker.features.dead_nodes.timeline import (
+    PROBE_INTERVAL,
+    Phase,
+    Timeline,
+    find_forgetting_time,
+    select_avoided,
+)
 from speaker.installation import Installation
 from speaker.ipc.messages import SignsOfLife
 from speaker.netfilter_bypass import find_netfilter_use
@@ -152,7 +158,7 @@ class DeadNodeAvoidance(Feature):
         if changed and self._plan.ports:
             log.info("gone_nodes_changed", phases={node: each.name.lower() for node, each in changed.items()})
         self._kube_proxy.handle_dead_nodes([node for node, phase in changed.items() if phase is Phase.DEAD])
-        if has_new_node := not _select_avoided(phases) <= _select_avoided(before):
+        if has_new_node := not select_avoided(phases) <= select_avoided(before):
             self._probe_at = 0.0
         return has_new_node
 
@@ -231,7 +237,7 @@ class DeadNodeAvoidance(Feature):
             log.warning("dead_nodes_not_avoided", nodes=sorted(self._plan.nodes), reason=problem)
         self._problem = problem
         self._note_written(plan)
-        self._kernel.handle_gone_nodes(_select_avoided(self._phases).union(self._plan.watched.values()))
+        self._kernel.handle_gone_nodes(select_avoided(self._phases).union(self._plan.watched.values()))
         await self._send_probes(plan)
 
     def _describe_node(self) -> rules.Node:
@@ -279,10 +285,6 @@ class DeadNodeAvoidance(Feature):
                 takes_effect = not await is_bypassed(self._context)
                 self._report_avoided(self._status.handle_check(takes_effect=takes_effect))
             await trio.sleep(max(PROBE_INTERVAL / 2, CHECK_PAUSE * (trio.current_time() - started_at)))
-
-
-def _select_avoided(phases: Mapping[str, Phase]) -> set[str]:
-    return {node for node, phase in phases.items() if phase.steps.avoids}
 
 
 def _read_neighbors() -> dict[bytes, bytes]:

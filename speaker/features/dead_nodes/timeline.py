@@ -13,7 +13,7 @@ whatever happens to its Node.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from math import inf
@@ -195,6 +195,10 @@ class Timeline:
         }
         self._rebooted, self._fallen_silent, self._heard = set(), set(), set()
         return phases
+
+
+def select_avoided(phases: Mapping[str, Phase]) -> set[str]:
+    return {node for node, phase in phases.items() if phase.steps.avoids}
 
 
 def find_forgetting_time(now: float, written_until: float) -> float:

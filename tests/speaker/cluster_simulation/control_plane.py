@@ -9,6 +9,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from crier.kube.model.incidents import Kind as IncidentKind
+from speaker.controlplane.sender import describe_absent_nodes
 from speaker.dataplane.reports.members import MemberReport
 from speaker.features.bgp_failover.bidder import HIGHEST_MED, Bidder
 from speaker.features.bgp_failover.participants import Participants
@@ -16,7 +17,13 @@ from speaker.features.bgp_failover.publisher import Publisher
 from speaker.features.dead_nodes import probes
 from speaker.features.dead_nodes.plan import Plan, make_plan
 from speaker.features.dead_nodes.port_pods import Inputs
-from speaker.features.dead_nodes.timeline import PROBE_INTERVAL, Phase, Timeline, find_forgetting_time
+from speaker.features.dead_nodes.timeline import (
+    PROBE_INTERVAL,
+    Phase,
+    Timeline,
+    find_forgetting_time,
+    select_avoided,
+)
 from speaker.features.incidents.feature import REVIEW_DELAY, REVIEW_INTERVAL
 from speaker.features.incidents.journal import Journal
 from speaker.features.incidents.silences import Silences
@@ -28,6 +35,7 @@ from speaker.features.waiting_clients.backups import Backups
 from speaker.features.waiting_clients.feature import SCAN_INTERVAL
 from speaker.features.waiting_clients.lists import Request, Update
 from speaker.features.waiting_clients.sharing import Sharing
+from speaker.ipc.absences import ENDED_STATES, OwnSide
 from speaker.ipc.messages import LanLink, Members
 from tests.speaker.cluster_simulation.kubernetes import BGP_PEER, POOLS, View, find_node_address, find_vip
 
@@ -68,6 +76,7 @@ class ControlPlane:
         self.machine = world.machines[self.name]
         self.rng = random.Random(f"{world.seed} {self.name} {world.now}")
         self.started_at, self._has_ended = world.now, False
+        self.is_restarted = world.now > speaker.started_at
         self.members: Members | None = None
         self._busy_until = 0.0
         self._member_report = MemberReport(self.name)
@@ -111,7 +120,8 @@ class ControlPlane:
             macs=macs,
             connectivity=view.connectivity,
             shutting_down=view.list_shutting_down(),
-            is_connected=core.own.network.is_connected,
+            own_side=core.absences.roll_call.side,
+            absences=core.absences.list_all(),
             silence_ages=core.peers.away_nodes.silences.list_ages(self.world.now),
         )
 
@@ -122,6 +132,14 @@ class ControlPlane:
             self.world.trace(f"{self.name} is {text}")
         for feature in self._features:
             feature.handle_members(self.members, self.world.now)
+        self.send_absent_nodes()
+
+    def send_absent_nodes(self) -> None:
+        if self.members is not None and self.members.absences:
+            is_current = self.world.reaches_api(self.name)
+            nodes = describe_absent_nodes(self.members.absences, self.view.nodes, is_current=is_current)
+            self.speaker.core.absences.handle_kubernetes(nodes)
+            self.world.perform(self.speaker, ())
 
     def handle_view(self, view: View) -> None:
         self.view = view
@@ -133,8 +151,16 @@ class ControlPlane:
         """Yield all that would not exist on an ordinary day."""
         if self.members is None or not self.members.joined:
             yield "it has not joined"
-        elif self.world.site.size > 1 and not self.members.is_connected:
+        elif self.members.own_side is not OwnSide.CONNECTED:
             yield "it is not connected"
+        elif self.speaker.core.absences.pinged_addresses:
+            yield "it still pings other nodes"
+        else:  # an absence that has ended is reported for a minute, at no cost
+            yield from (
+                f"{each.node} is {each.state.value}"
+                for each in self.members.absences
+                if each.state not in ENDED_STATES
+            )
         for feature in self._features:
             yield from feature.list_leftovers()
 
@@ -142,13 +168,10 @@ class ControlPlane:
 def _describe(members: Members | None) -> str:
     if members is None:
         return ""
-    flags = ("away", "in_hiccup", "down", "hung")
-    states = {
-        each.name: ["lost"] * (not each.reachable) + [flag for flag in flags if getattr(each, flag)]
-        for each in members.members
-    }
-    unusual = "".join(f"; {name}: {' '.join(state)}" for name, state in states.items() if state)
-    return f"{'connected' if members.is_connected else 'not connected'}, knows {len(states)}{unusual}"
+    absences = (
+        f"{each.node} {each.state.value}{' and overdue' * each.is_overdue}" for each in members.absences
+    )
+    return "; ".join((members.own_side.value, *absences))
 
 
 class Detour:
@@ -156,7 +179,7 @@ class Detour:
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane, self._world = plane, plane.world
-        self._timeline = Timeline(plane.name, plane.world.site.wait)
+        self._timeline = Timeline()
         self._timer = Timer(plane, self._update)
         self._plan = Plan()
         self._phases: dict[str, Phase] = {}
@@ -171,7 +194,7 @@ class Detour:
 
     def handle_members(self, members: Members, now: float) -> None:
         if members.complete:
-            self._timeline.handle_members(members.members, now, is_connected=members.is_connected)
+            self._timeline.handle_absences(members.absences)
             if self._timeline.knows_gone_nodes or self._phases:
                 self._timer.set()
 
@@ -188,27 +211,21 @@ class Detour:
         for source in sorted(self._plan.watched.keys() & self._heard):
             self._timeline.handle_packet(self._plan.watched[source], source)
         self._heard.clear()
-        self._phases = self._timeline.review(
-            self._plane.view.nodes,
-            self._plan.list_nodes_with_pods(),
-            now,
-            is_current=self._world.reaches_api(self._plane.name),
-        )
-        if self._phases.keys() - before.keys():
+        self._phases = self._timeline.review(self._plane.view.nodes, self._plan.list_nodes_with_pods(), now)
+        if self._timeline.signs_of_life:
+            self._plane.speaker.core.absences.handle_signs_of_life(self._timeline.signs_of_life)
+            self._world.perform(self._plane.speaker, ())
+        if not select_avoided(self._phases) <= select_avoided(before):
             self._probe_at = 0.0
         if self._phases != before:
             phases = {name: phase.name for name, phase in self._phases.items()}
             self._world.trace(f"{self._plane.name} has the phases {phases}")
         self._update_plan(now)
         self._send_probes(now)
-        plan = self._plan
-        if (
-            plan.lingers_since < inf
-            or plan.watched
-            or plan.detours
-            or Phase.RETURNED in self._phases.values()
-        ):
-            self._timer.set(min(self._probe_at, self._timeline.find_next_deadline()))
+        if Phase.REBOOTED in self._phases.values():
+            self._timer.set()
+        elif self._plan.lingers_since < inf or self._plan.watched or self._plan.detours:
+            self._timer.set(self._probe_at)
 
     def _update_plan(self, now: float) -> None:
         view, me, living = (
@@ -279,7 +296,7 @@ class Persistence:
     def handle_members(self, members: Members, now: float) -> None:
         if members.complete:
             self.paths.set_members(members.members, members.macs, now, members.shutting_down)
-            self.paths.set_connected(now, is_connected=members.is_connected)
+            self.paths.set_absences(members.absences, members.own_side, now)
             self._timer.set()
 
     def _test(self) -> None:
@@ -314,13 +331,16 @@ class WaitingClients:
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane, self._world = plane, plane.world
-        self._sharing, self._backups = Sharing(plane.name), Backups(plane.name, plane.world.site.wait)
+        self._sharing, self._backups = (
+            Sharing(plane.name),
+            Backups(plane.name, is_restarted=plane.is_restarted),
+        )
         self._scan_timer, self._prompt_timer = Timer(plane, self._share), Timer(plane, self._prompt)
         self._added = -1
         self._scan_timer.set(plane.world.now + plane.rng.uniform(0, SCAN_INTERVAL))
 
     def handle_members(self, members: Members, now: float) -> None:
-        self._send(self._backups.handle_members(members.members, now, is_connected=members.is_connected))
+        self._send(self._backups.handle_members(members.members, members.absences))
         self._prompt_timer.set()
 
     def handle_view(self) -> None:
@@ -359,7 +379,6 @@ class WaitingClients:
 
     def _prompt(self) -> None:
         now, backups, pods = self._world.now, self._backups, self._plane.view.pods
-        backups.review(now)
         if waiting := backups.list_waiting_ports():
             pod_nodes = {
                 port: {pod.node for pod in pods if find_vip(pod.service).packed == port.vip}

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from ipaddress import IPv4Address
 from math import inf
 from typing import Any, Final
 
@@ -17,8 +16,9 @@ from memberlist.effects import Effect as GossipEffect
 from memberlist.effects import MonitorHosts
 from memberlist.testing import Host
 from speaker.dataplane.desired_state import DecodedState
-from speaker.dataplane.effects import Command, Effect, ResolveNode, Snapshot
+from speaker.dataplane.effects import Command, Effect, Snapshot
 from speaker.dataplane.l2.link_state import LinkState
+from speaker.dataplane.peers.pinger import Target as PingTarget
 from speaker.dataplane.peers.reboots import PORTS as KUBELET_PORTS
 from speaker.ipc.messages import Vip
 from tests.speaker.cluster_simulation.connections import Connections, Target
@@ -26,11 +26,10 @@ from tests.speaker.cluster_simulation.control_plane import ControlPlane
 from tests.speaker.cluster_simulation.kubernetes import Kubernetes, Pod, View
 from tests.speaker.cluster_simulation.network import LATE_PORT_TIME, OUTSIDE, Network, Span
 from tests.speaker.cluster_simulation.stories import START, Event, Kind, Story
-from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
+from tests.speaker.speaker_simulation import GATEWAY, Speaker, SpeakerSimulation
 
 STEP: Final = 0.5
 """Seconds between two rounds of Kubernetes, the busy clients and the oracles."""
-GATEWAY: Final = IPv4Address("172.16.255.254").packed
 STAND_IN_TIME: Final = 300.0
 MAX_KUBELET_DELAY: Final = 15.0
 """Seconds after a boot by which the kubelet runs, however late the speaker is."""
@@ -44,8 +43,6 @@ class Machine:
     """The state of a node that outlasts its speaker."""
 
     view: View
-    boots: int = 0
-    """Grows with each boot."""
     power_faults: int = 0
     """Number of present events that keep it off."""
     paused_until: float = 0.0
@@ -168,6 +165,8 @@ class World(SpeakerSimulation):
             self._run_kubernetes()
         for name in self.names:
             self._supervise(name)
+        for plane in self.list_control_planes():
+            plane.call_at(self.now, plane.send_absent_nodes)
         self.connections.review()
         if self.now >= START / 2:
             self._open_connections()
@@ -299,7 +298,6 @@ class World(SpeakerSimulation):
         machine.power_faults -= 1
         if not machine.power_faults:
             self.trace(f"the kernel of {name} runs")
-            machine.boots += 1
             machine.kubelet_due_at = self.now + min(speaker_delay, MAX_KUBELET_DELAY)
             machine.speaker_due_at = self.now + speaker_delay
             self.dead_nodes.discard(name)
@@ -368,14 +366,13 @@ class World(SpeakerSimulation):
                 plane.request_members()
         elif effect is Command.READ_FRAME_COUNTER:
             speaker.core.handle_frame_count(self.count_frames(speaker.name), self.now)
-        elif isinstance(effect, ResolveNode) and effect.target.address == GATEWAY:
-            if self.gateway_replies(speaker.name):
-                self._handle_gateway_reply(speaker)
         elif not isinstance(effect, Snapshot):
             super()._perform_effect(speaker, effect)
 
-    def _handle_gateway_reply(self, speaker: Speaker) -> None:
-        self.machines[speaker.name].frames += 1
+    def _ask_gateway(self, speaker: Speaker, target: PingTarget) -> None:
+        if self.gateway_replies(speaker.name):
+            self.machines[speaker.name].frames += 1
+            super()._ask_gateway(speaker, target)
 
     def _join(self, speaker: Speaker, name: str) -> None:
         if self.reaches(speaker.name, name):  # otherwise the list of members would be built in vain
