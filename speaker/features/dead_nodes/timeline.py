@@ -98,7 +98,7 @@ _STAYS_DEAD: Final = {*_DEAD, NodeState.SILENT, NodeState.REPLYING, NodeState.RE
 
 @dataclass(slots=True)
 class _GoneNode:
-    state: NodeState
+    state: NodeState = NodeState.RETURNED
     is_reported: bool = True
     """False if the data plane has forgotten the node, because its Node is deleted."""
     is_given_up: bool = False
@@ -142,7 +142,7 @@ class Timeline:
             self._gone.pop(name, None)
             phase = _PHASES.get(absence.state)
             if phase is not None and (name in before or phase.steps.avoids):
-                self._gone[name] = self._follow(before.get(name) or _GoneNode(absence.state), absence)
+                self._gone[name] = self._follow(before.get(name) or _GoneNode(), absence)
 
     def _follow(self, gone: _GoneNode, absence: Absence) -> _GoneNode:
         if absence.state is NodeState.SILENT and gone.state is not NodeState.SILENT:

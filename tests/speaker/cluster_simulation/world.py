@@ -35,6 +35,8 @@ MAX_KUBELET_DELAY: Final = 15.0
 """Seconds after a boot by which the kubelet runs, however late the speaker is."""
 STOP_TIME: Final = 2.0
 """Seconds after which the kubelet kills a speaker that has not stopped."""
+FLUSH_TIME: Final = 0.5
+"""Seconds that a stopping speaker needs to tell its peers."""
 CONNECTIONS_PER_SECOND: Final = 0.4
 
 
@@ -50,6 +52,7 @@ class Machine:
     """Until then, no process runs.  That includes its pauses."""
     has_kubelet: bool = True
     kubelet_due_at: float = 0.0
+    stops_at: float = 0.0
     speaker_due_at: float = 0.0
     speaker_started_at: float = 0.0
     """When the first speaker of this boot has started; infinite before that."""
@@ -271,7 +274,9 @@ class World(SpeakerSimulation):
         if kind is Kind.CRASH:
             self.crash(name)
         elif not speaker.stops:
+            machine.stops_at = self.now + FLUSH_TIME
             self.stop(name)
+            self.at(FLUSH_TIME, partial(self._when_awake, self._end_if_stopped, speaker))
             self.at(STOP_TIME, partial(self._when_awake, lambda _: self.crash(name), speaker))
 
     def _end_control_plane(self, machine: Machine) -> None:
@@ -373,6 +378,10 @@ class World(SpeakerSimulation):
         if self.gateway_replies(speaker.name):
             self.machines[speaker.name].frames += 1
             super()._ask_gateway(speaker, target)
+
+    def _end_if_stopped(self, speaker: Speaker) -> None:
+        if self.now >= self.machines[speaker.name].stops_at:
+            super()._end_if_stopped(speaker)
 
     def _join(self, speaker: Speaker, name: str) -> None:
         if self.reaches(speaker.name, name):  # otherwise the list of members would be built in vain

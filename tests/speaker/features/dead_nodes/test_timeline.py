@@ -88,8 +88,9 @@ def test_a_packet_is_a_veto_and_a_sign_of_life():
     assert (timeline.signs_of_life, timeline.living) == (set(), {})
 
 
-def test_a_packet_from_before_the_silence_is_no_sign_of_life():
-    timeline = report(NodeState.STOPPING)
+@pytest.mark.parametrize("before", [NodeState.STOPPING, NodeState.RETURNED])
+def test_a_packet_from_before_the_silence_is_no_sign_of_life(before):
+    timeline = report(before)
     timeline.handle_packet("node-2", POD)
     look(report(NodeState.SILENT, timeline))
     assert (timeline.signs_of_life, timeline.living) == (set(), {})
