@@ -5,32 +5,13 @@ from __future__ import annotations
 import argparse
 import gc
 import sys
-import time
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
 from functools import partial
-from typing import NamedTuple
 
-from tests.speaker.cluster_simulation.runner import Failure, run_story
-from tests.speaker.cluster_simulation.shrinking import shrink
-from tests.speaker.cluster_simulation.stories import Story, draw_story
-
-
-class Result(NamedTuple):
-    story: Story
-    failure: Failure | None
-    cpu_time: float
-    """Without the shrinking."""
-
-
-def run_seed(seed: int, *, size: int | None, shrinks: bool) -> Result:
-    story, began = draw_story(seed, size), time.process_time()
-    failure = run_story(story)
-    cpu_time = time.process_time() - began
-    if failure is not None and shrinks:
-        story, failure = shrink(story, failure)
-    return Result(story, failure, cpu_time)
+from tests.speaker.cluster_simulation.runner import run_story
+from tests.speaker.cluster_simulation.seeds import run_seed
 
 
 def parse_arguments() -> argparse.Namespace:

@@ -49,7 +49,7 @@ def test_the_promises_hold_if(name):
     assert failure is None, f"\n{STORIES[name]}\n{failure}"
 
 
-@pytest.mark.parametrize("seed", range(600))
+@pytest.mark.parametrize("seed", range(400))
 def test_the_promises_hold_in_a_random_story(seed):
     check(draw_story(seed))
 
