@@ -70,6 +70,7 @@ SEGMENTS: Final = 4
 LAN: Final = parse_subnets(("172.16.0.0/12", "192.0.2.0/24", "2001:db8::/64"))
 """The subnets on eth0: that of the nodes' own addresses, and those of the VIPs."""
 (GOSSIP_SUBNET,) = parse_subnets(("10.0.0.0/16",))
+FIRST_NODE: Final = IPv4Address("172.16.0.1")
 GATEWAY: Final = ip_to_bytes("172.31.255.254")
 BPF_LOADING: Final = ConnectionRules(ready=False, keeps=False, spreads=False)
 BPF_READY: Final = ConnectionRules(ready=True, keeps=True, spreads=False)
@@ -217,7 +218,7 @@ class SpeakerSimulation(Simulation):
     def _launch(self, name: str) -> Speaker:
         """Start a process, and give it the inputs that come before gossip opens."""
         speaker = self._launched = Speaker(msgspec.structs.replace(self.flags, node_name=name), self)
-        address = str(IPv4Address("172.16.0.1") + int(name[1:]))
+        address = str(FIRST_NODE + int(name[1:]))
         self._act(speaker, speaker.core.set_node_addresses({address: "eth0"}, self.now))
         self._describe_node(speaker)
         self._set_bpf_program(speaker, BPF_LOADING if self.bpf_delay else BPF_READY)
@@ -559,10 +560,9 @@ class SpeakerSimulation(Simulation):
                 self.at(self._delay(), partial(speaker.core.handle_ping_reply, target, interface))
 
     def _ping_gossip_address(self, speaker: Speaker, target: Target, reply=PingReply.ECHO) -> None:
-        name, me = (
-            self._by_address[str(IPv4Address(target.address))],
-            speaker.name,
-        )
+        address = IPv4Address(target.address)
+        on_lan = f"n{int(address) - int(FIRST_NODE)}"  # of a node that this speaker knows only as away
+        name, me = self._by_address.get(str(address), on_lan), speaker.name
         if self._kernel_answers(name) and not self.network.cut & {(name, me), (me, name)}:
             speaker.core.handle_ping_reply(target, ROUTED, reply)
 

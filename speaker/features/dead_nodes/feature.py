@@ -214,6 +214,7 @@ class DeadNodeAvoidance(Feature):
             forgetting_time=forgetting_time,
             neighbors=neighbors,
             is_listening=bool(self._status.written.watched),
+            is_current=cluster.is_current,
             lb_class=settings.lb_class,
             in_cluster=settings.avoids_in_cluster,
             is_ipvs=self._kube_proxy.is_ipvs,

@@ -105,6 +105,8 @@ class Inputs:
     """The MAC address of each of this node's neighbors, such as its pods.  Only redirects need them."""
     is_listening: bool = True
     """False if no silence is being measured, as without kube-proxy.  Then no decision will come."""
+    is_current: bool = True
+    """False while the watches are broken, so that the slices may be outdated."""
     lb_class: str = ""
     in_cluster: bool = True
     """`--avoid-dead-nodes-in-cluster`."""
@@ -172,10 +174,18 @@ class _Sorter:
     def _find_phase(self, pod: GonePod) -> Phase:
         return self._inputs.phases.get(pod.node, Phase.RETURNED)
 
+    def _recall(self, key: PortKey) -> dict[Backend, GonePod]:
+        """Return the pods of the last plan that are not to be forgotten yet."""
+        inputs, pods = self._inputs, {}
+        for backend, pod in inputs.earlier[key].gone.items() if key in inputs.earlier else ():
+            if pod.is_lost and not pod.is_dropped and not inputs.is_current:  # it may be dropped by now
+                pods[backend] = pod._replace(lingers_since=inputs.now + BOOT_TIME)
+            elif pod.lingers_since >= inputs.forgetting_time:
+                pods[backend] = pod
+        return pods
+
     def _list_gone(self, key: PortKey, ready: Mapping[Backend, ReadyPod]) -> dict[Backend, GonePod]:
-        remembered = self._inputs.earlier[key].gone if key in self._inputs.earlier else {}
-        since = self._inputs.forgetting_time
-        earlier = {backend: pod for backend, pod in remembered.items() if pod.lingers_since >= since}
+        earlier = self._recall(key)
         gone = {}
         for backend, listed in ready.items():
             if pod := self._describe_ready(backend, listed, earlier.get(backend)):

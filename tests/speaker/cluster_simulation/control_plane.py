@@ -251,6 +251,7 @@ class Detour:
             now=now,
             forgetting_time=forgetting_time,
             is_listening=bool(self._plan.watched),
+            is_current=self._world.reaches_api(me),
         )
         self._planned, self._plan = planned, make_plan(inputs)
         detours = {frontend.address: detour for frontend, detour in self._plan.detours.items()}

@@ -5,11 +5,15 @@ from __future__ import annotations
 from typing import Final
 
 from speaker.dataplane.ownership.pauses import MAX_PAUSES
+from speaker.dataplane.peers.roll_call import SPLIT_TIME
 from tests.speaker.cluster_simulation.connections import Connection, Target
+from tests.speaker.cluster_simulation.stories import Kind
 from tests.speaker.cluster_simulation.world import World
 
 SHARING_TIME: Final = 3.0
 """Seconds that a node needs to tell its backups of a connection, and a new speaker to meet its peers."""
+NOTICE_TIME: Final = 1.0
+"""Seconds that a speaker may need to notice a silence."""
 
 
 def _lacked_speaker(world: World, name: str, begin: float, end: float) -> bool:
@@ -60,6 +64,34 @@ def dead_node_had_no_speaker(world: World, connection: Connection) -> bool:
     return any(_lacked_speaker(world, name, at - SHARING_TIME, at) for name, at in connection.lost.items())
 
 
+def missed_the_whole_silence(world: World, connection: Connection) -> bool:
+    """Apply failover.md: so is "a node that has itself paused or hung while the other one was off"."""
+    first, lost_at = int(connection.first_node[1:]), connection.lost.get(connection.pod.node)
+    stalls = (
+        each for each in world.story.events if each.kind in (Kind.PAUSE, Kind.HANG) and first in each.nodes
+    )
+    return lost_at is not None and any(
+        each.at <= lost_at + NOTICE_TIME and lost_at <= each.end for each in stalls
+    )
+
+
+def speaker_is_late_after_a_fast_boot(world: World, connection: Connection) -> bool:
+    """Apply failover.md: so are "the clients of a node that has booted before it counted as dead, if its
+    speaker starts more than a minute after its kubelet".
+    """
+    machine = world.machines[connection.pod.node]
+    is_late = min(machine.speaker_started_at, world.now) > machine.kubelet_due_at + 60
+    return connection.pod.node in connection.lost and not machine.power_faults and is_late
+
+
+def pair_has_no_gateway(world: World, connection: Connection) -> bool:
+    """Apply failover.md: with two nodes and no gateway, "an outage of the LAN that lasts longer" than 45 s
+    ends their connections.
+    """
+    is_long = world.lan.measure_longest_outage(world.now) >= SPLIT_TIME + world.site.wait
+    return world.site.size == 2 and not world.site.has_gateway and is_long
+
+
 def find_end_of_boot(world: World, connection: Connection) -> float:
     """Apply failover.md: "The decision needs a real silence."  Return the time from which the limits count.
 
@@ -85,11 +117,13 @@ def node_was_not_ready(world: World) -> bool:
     return world.kubernetes.has_given_up_node
 
 
-FOR_RESETS: Final = (moved_without_persistence,)
+FOR_RESETS: Final = (moved_without_persistence, pair_has_no_gateway)
 FOR_HANGING_CLIENTS: Final = (
     waits_without_persistence,
     connected_just_before_the_death,
     speaker_started_after_the_death,
     dead_node_had_no_speaker,
+    missed_the_whole_silence,
+    speaker_is_late_after_a_fast_boot,
 )
 FOR_MOVED_VIPS: Final = (vip_waits_without_persistence, node_keeps_failing, node_was_not_ready)

@@ -20,6 +20,8 @@ OUTSIDE: Final = "outside"
 """Stands for the clients, the API server and the gateway."""
 LATE_PORT_TIME: Final = 40.0
 """Seconds after an outage of the whole LAN in which a node behind a late port is not yet unreachable."""
+SHORTEST_OUTAGE: Final = 2.0
+"""Seconds for which such an outage must last.  The manual says so."""
 SHORTEST_RETURN: Final = 1.1
 """Seconds for which a node must be back to end its absence.  The speakers probe it once a second."""
 
@@ -45,7 +47,8 @@ class Network:
         self.working: AbstractSet[str] = frozenset(self._names)
         self._voters = self.working
         """The last working network.  A majority is one of these nodes, so earlier deaths do not count."""
-        self._outage_ended_at = -inf
+        self._outages: list[Span] = []
+        """When there was no working network."""
 
     def connects(self, one: str, other: str) -> bool:
         return (one, other) not in self.cut and (other, one) not in self.cut
@@ -58,6 +61,9 @@ class Network:
         spans = (span for span in self.absences[name] if span.end > since)
         return max((min(span.end, now) - span.begin for span in spans), default=0.0)
 
+    def measure_longest_outage(self, now: float) -> float:
+        return max((min(span.end, now) - span.begin for span in self._outages), default=0.0)
+
     def update(self, running: AbstractSet[str], now: float) -> None:
         """Apply a change of the faults.  `running`: the nodes whose kernel runs."""
         segments = {name: self._find_segment(number) for number, name in enumerate(self._names)}
@@ -67,14 +73,18 @@ class Network:
             node, others = f"n{event.nodes[0]}", [f"n{each}" for each in event.others] or segments
             pairs = ((node, other) if event.kind is Kind.MUTE else (other, node) for other in others)
             self.cut.update(pair for pair in pairs if pair[0] != pair[1])
-        if not self.working:
-            self._outage_ended_at = now
-        self.working = self._find_working(segments, running)
+        had_outage, self.working = not self.working, self._find_working(segments, running)
+        if had_outage and self.working:
+            self._outages[-1].end = now
+        elif not had_outage and not self.working:
+            self._outages.append(Span(now))
+        long = (each.end for each in self._outages if each.end >= each.begin + SHORTEST_OUTAGE)
+        outage_ended_at = max(long, default=-inf)
         self._voters = self.working or self._voters
         for number, name in enumerate(self._names):
             is_reached = name in running and all(self.connects(name, other) for other in self.working)
             is_late = name in running and self._is_late(number)
-            is_excused = is_late and now < self._outage_ended_at + LATE_PORT_TIME
+            is_excused = is_late and now < outage_ended_at + LATE_PORT_TIME
             self._record(name, now, is_absent=bool(self.working) and not is_reached and not is_excused)
 
     def _list(self, kind: Kind) -> list[Event]:

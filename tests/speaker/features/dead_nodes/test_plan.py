@@ -219,6 +219,13 @@ def test_a_lost_pod_is_forgotten_if_kubernetes_keeps_calling_it_ready(is_still_r
     assert plan([service()], slices, {}, planned, now=61, forgetting_time=51) == Plan()
 
 
+def test_a_lost_pod_stays_avoided_while_the_slices_may_be_outdated():
+    planned = follow_phases((SILENT, [1]), (Phase.REBOOTED, [1]))
+    slices = [endpoint_slice([*pods_on(1), pod("10.0.3.1", "node-3")])]
+    planned = plan([service()], slices, {}, planned, now=600, forgetting_time=590, is_current=False)
+    assert backends(planned) == ["10.0.1.1 8080"]
+
+
 @pytest.mark.parametrize(
     ("nodes", "gone", "remaining"),
     [
