@@ -53,6 +53,7 @@ class Pause(Struct):
     """The time in which a node is missing, and the first seconds after it."""
 
     began: float
+    """If the node pauses again while its VIPs return, the begin of the first pause."""
     failed_before: AbstractSet[int]
     """The networks in which the node had no working interface even before."""
     had_own_outage: bool
@@ -97,7 +98,7 @@ class Pauses:
         for name, pause in self._pauses.items() if has_just_failed else ():
             if pause.back_since == NEVER and not pause.is_long:
                 pause.had_own_outage = True
-                self._began_at[name] = tuple(at for at in self._began_at.get(name, ()) if at != pause.began)
+                self._began_at[name] = tuple(at for at in self._began_at.get(name, ()) if at < pause.began)
                 self._timers.set(name, now)
 
     def update(self, before: PeerView, peers: PeerView, changed: Iterable[str], now: float) -> None:
@@ -114,7 +115,7 @@ class Pauses:
                 self._timers.set(name, now)
 
     def _begin(self, name: str, before: PeerView, peers: PeerView, now: float) -> None:
-        self._pauses.pop(name, None)
+        earlier = self._pauses.pop(name, None)
         member = peers.members.get(name) or before.members.get(name)
         if member is None or Peer.of(member).has_announced_stop:
             return
@@ -123,7 +124,7 @@ class Pauses:
         put_as_newest(self._began_at, name, began_at, MAX_NODES)
         if self._keeps_connections(name):
             pause = Pause(
-                now,
+                earlier.began if earlier is not None and not earlier.is_long else now,
                 _list_failed(name, before),
                 had_own_outage=not self._is_connected,
                 keeps_failing=len(recent) >= MAX_PAUSES,

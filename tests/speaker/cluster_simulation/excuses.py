@@ -53,7 +53,8 @@ def speaker_started_after_the_death(world: World, connection: Connection) -> boo
     """Apply failover.md: "A node whose speaker has started after the death" is left out."""
     first = connection.first_node
     helpers = connection.backups if _has_lost_first_node(connection) else {first}
-    lost_at = connection.lost.get(first) or connection.lost[connection.pod.node]
+    dead = first if _has_lost_first_node(connection) else connection.pod.node
+    lost_at = world.lan.find_start_of_absence(dead, connection.lost[dead])
     return bool(helpers) and all(
         _lacked_speaker(world, name, lost_at - SHARING_TIME, world.now) for name in helpers
     )
@@ -90,6 +91,16 @@ def pair_has_no_gateway(world: World, connection: Connection) -> bool:
     """
     is_long = world.lan.measure_longest_outage(world.now) >= SPLIT_TIME + world.site.wait
     return world.site.size == 2 and not world.site.has_gateway and is_long
+
+
+def lacks_proof(world: World, name: str) -> bool:
+    """Apply failover.md: without a majority or a gateway, a speaker decides "never, until the nodes return".
+
+    The limits of a hanging client do not count meanwhile.
+    """
+    replying = sum(world.reaches(name, other) for other in world.names)
+    is_pair_without_gateway = world.site.size == 2 and not world.site.has_gateway
+    return not (2 * replying > world.site.size or world.gateway_replies(name) or is_pair_without_gateway)
 
 
 def find_end_of_boot(world: World, connection: Connection) -> float:

@@ -61,6 +61,10 @@ class Network:
         spans = (span for span in self.absences[name] if span.end > since)
         return max((min(span.end, now) - span.begin for span in spans), default=0.0)
 
+    def find_start_of_absence(self, name: str, at: float) -> float:
+        """Return since when a node had been unreachable at this time."""
+        return next((span.begin for span in self.absences[name] if span.begin <= at < span.end), at)
+
     def measure_longest_outage(self, now: float) -> float:
         return max((min(span.end, now) - span.begin for span in self._outages), default=0.0)
 
@@ -125,5 +129,7 @@ class Network:
             spans[-1].end = now
         elif spans and now < spans[-1].end + SHORTEST_RETURN:
             spans[-1].end = inf
+        elif self._outages and (last := self._outages[-1]).end == now < last.begin + SHORTEST_OUTAGE:
+            spans.append(Span(last.begin))
         else:
             spans.append(Span(now))

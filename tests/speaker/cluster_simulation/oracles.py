@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from math import inf
 from typing import Final, NamedTuple
 
 from tests.speaker.cluster_simulation import excuses
@@ -59,6 +60,13 @@ def no_client_hangs(world: World) -> Iterator[str]:
     is_plain = world.site.size > 2 and len(events) == 1 and len(events[0].nodes) == 1
     for each in world.connections.open.values():
         if each.lost:
+            decider = (
+                world.connections.owners[each.pod.service]
+                if each.first_node in each.lost
+                else each.first_node
+            )
+            if excuses.lacks_proof(world, decider):
+                each.replaceable_since = inf
             since = max(each.replaceable_since, excuses.find_end_of_boot(world, each))
             rule, seconds = RULES[each.target], world.now - since
             limit = world.site.wait + (rule.plain_limit if is_plain else rule.limit)

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from crier.election.move_causes import MoveCause
-from speaker.dataplane.ownership.pauses import MAX_PAUSES, PAUSE_MEMORY
+from speaker.dataplane.ownership.pauses import MAX_PAUSES, PAUSE_MEMORY, RETURN_DELAY
 from speaker.dataplane.peers.roll_call import SPLIT_TIME
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import DesiredState
@@ -208,6 +208,17 @@ def test_outages_of_the_lan_do_not_count_as_failures_of_a_node():
     for _ in range(MAX_PAUSES):
         unplug(lan, 4.0, tuple(lan.speakers))
     pause(lan, 2.0)
+    assert is_all_in_place(lan)
+
+
+def test_a_vip_returns_although_its_node_pauses_again_just_before_the_handover():
+    lan = start_cluster()
+    lan.pause("n0", 2.0)
+    lan.run(2.0 + RETURN_DELAY - 0.02)
+    lan.pause("n0", 3.0)
+    lan.run(2.5)
+    assert is_temporary(lan)
+    lan.run(SETTLING)
     assert is_all_in_place(lan)
 
 
