@@ -115,6 +115,8 @@ class Absences:
         self._outdated: set[str] = set()
         """The nodes with evidence that their state does not show yet."""
         self._changed: set[str] = set()
+        self._signs_of_life: set[bytes] = set()
+        """They come only once a second, so they count for the next round, too."""
         self._due_at = inf
         self._awaits_replies = False
         self._is_roll_call_requested = False
@@ -188,14 +190,16 @@ class Absences:
     def handle_reply(self, address: bytes) -> None:
         """Note the reply to any ping."""
         self.roll_call.handle_reply(address)
-        self.handle_signs_of_life(name for name, node in self._nodes.items() if node.address == address)
-
-    def handle_signs_of_life(self, names: Iterable[str]) -> None:
-        """Note a packet from each of these nodes, or from one of their pods."""
-        for node in filter(None, map(self._nodes.get, names)):
+        for node in (each for each in self._nodes.values() if each.address == address):
             if node.replies is False:
                 self._outdated.add(node.absence.node)
             node.replies, node.silent_since, node.lost_pings = True, inf, 0
+
+    def handle_signs_of_life(self, names: Iterable[str]) -> None:
+        """Note a packet from each of these nodes, or from one of their pods.  It counts as a reply."""
+        for node in filter(None, map(self._nodes.get, names)):
+            self.handle_reply(node.address)
+            self._signs_of_life.add(node.address)
 
     def handle_kubernetes(self, nodes: AbsentNodes) -> None:
         before, self._kubernetes = self._kubernetes, nodes
@@ -228,6 +232,7 @@ class Absences:
                 self._changed.add(name)
         if not self._needs_roll_call:
             self.roll_call.end()
+            self._signs_of_life.clear()
         if not self._awaits_replies and (pings := self._begin_round(now)):
             self._awaits_replies, self._due_at = True, now + REPLY_TIME
             return pings
@@ -249,6 +254,8 @@ class Absences:
         if self._needs_roll_call:
             voters, self._is_roll_call_requested = self._list_voters(), False
             self.roll_call.begin_round(voters, now)
+            while self._signs_of_life:
+                self.roll_call.handle_reply(self._signs_of_life.pop())
             ports = {address: voters[address] for address in self.roll_call.sample}
         watched = [node for node in self._nodes.values() if self._needs_pings(node)]
         self.pinged_addresses = frozenset((*ports, *(node.address for node in watched)))

@@ -30,6 +30,15 @@ def moved_without_persistence(world: World, connection: Connection) -> bool:
     return not world.site.has_persistence and connection.target is Target.VIP and has_moved
 
 
+def owner_has_not_met_the_first_node(world: World, connection: Connection) -> bool:
+    """Apply connections.md: "A node that has booted finds the connections only of nodes that it has reached
+    since."
+    """
+    owner = world.connections.owners[connection.pod.service]
+    known = {owner, *world.machines[owner].former_paths}
+    return connection.target is Target.VIP and connection.first_node not in known
+
+
 def waits_without_persistence(world: World, connection: Connection) -> bool:
     """Apply failover.md: "The clients of a node without connection persistence" learn only when they send."""
     return not world.site.has_persistence and _has_lost_first_node(connection)
@@ -124,11 +133,11 @@ def node_keeps_failing(world: World) -> bool:
 
 
 def node_was_not_ready(world: World) -> bool:
-    """Apply placement.md: a VIP moves if "its node is cordoned".  A Node that is not ready counts as such."""
+    """Apply failover.md: a VIP stays on its node, "unless Kubernetes has marked a Node as not ready"."""
     return world.kubernetes.has_given_up_node
 
 
-FOR_RESETS: Final = (moved_without_persistence, pair_has_no_gateway)
+FOR_RESETS: Final = (moved_without_persistence, owner_has_not_met_the_first_node, pair_has_no_gateway)
 FOR_HANGING_CLIENTS: Final = (
     waits_without_persistence,
     connected_just_before_the_death,

@@ -131,6 +131,17 @@ def test_signs_of_life_start_the_clock_again():
     assert lan.measure_until(DEAD) > CONNECTION_WAIT
 
 
+def test_a_node_behind_a_firewall_answers_the_roll_call_with_its_signs_of_life():
+    lan = Cluster()
+    lan.partition(["n2"], ["n0", "n1"])
+    for second in range(15):
+        lan.run(1)
+        lan.absences.handle_signs_of_life({"n2"})
+        if second == 7:
+            lan.power_off("n0")
+    assert lan.states == [SILENT, DEAD]
+
+
 def test_kubernetes_is_right_only_about_a_node_that_replies():
     lan = Cluster(failover_time=1.0)
     lan.power_off("n0")
