@@ -1,6 +1,6 @@
 """The data plane's conclusions about missing nodes, and about this node's own network.
 
-`dataplane/peers/absences.py` and `roll_call.py` draw them.  Each feature maps them to its own steps.
+`dataplane/peers/missing_node.py` and `roll_call.py` draw them.  Each feature maps them to its own steps.
 """
 
 from __future__ import annotations

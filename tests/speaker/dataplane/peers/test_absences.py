@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from speaker.dataplane.effects import Snapshot
-from speaker.dataplane.peers.absences import KEEP_TIME, MAX_DISAGREEMENT
+from speaker.dataplane.peers.absences import KEEP_TIME
+from speaker.dataplane.peers.missing_node import MAX_DISAGREEMENT
 from speaker.dataplane.peers.roll_call import SAMPLE_SIZE, SPLIT_TIME
 from speaker.dataplane.peers.view import PingNode
 from speaker.ipc.absences import NodeState, OwnSide
