@@ -37,6 +37,11 @@ def _needs_prompts(absence: Absence) -> bool:
     return absence.state is NodeState.REBOOTED or (may_have_booted and absence.is_overdue)
 
 
+def _add_clients(known: dict[VipPort, bytes], further: Iterable[tuple[VipPort, bytes]]) -> None:
+    for port, clients in further:
+        known[port] = known.get(port, b"") + clients
+
+
 @dataclass(slots=True)
 class _Job:
     """The clients of a node that was silent for too long, or has rebooted."""
@@ -76,8 +81,7 @@ class Backups:
         copy = self._copies.get(update.sender)
         if copy is None or lists.count(copy.items()) > 2 * MAX_CONNECTIONS:
             return False
-        for port, clients in update.clients:
-            copy[port] = copy.get(port, b"") + clients
+        _add_clients(copy, update.clients)
         return True
 
     def handle_members(
@@ -101,12 +105,13 @@ class Backups:
         return [(name, Request(self._me)) for name in in_order[-MAX_NODES:]]
 
     def _handle_absence(self, absence: Absence) -> list[tuple[str, Request]]:
+        """Begin or continue a node's job.  A node that was back for a moment may have sent a new list."""
         job = self._jobs.get(absence.id)
+        if _needs_prompts(absence) and absence.node in self._copies and (job is None or job.is_suspended):
+            clients = job.clients if job is not None else {}
+            _add_clients(clients, self._copies.pop(absence.node).items())
+            put_as_newest(self._jobs, absence.id, _Job(absence, clients), MAX_NODES)
         if job is None:
-            if _needs_prompts(absence) and absence.node in self._copies:
-                put_as_newest(
-                    self._jobs, absence.id, _Job(absence, self._copies.pop(absence.node)), MAX_NODES
-                )
             return []
         has_returned = absence.state in _WITH_SPEAKER and job.absence.state not in _WITH_SPEAKER
         job.absence = absence

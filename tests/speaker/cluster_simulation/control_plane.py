@@ -203,7 +203,8 @@ class Detour:
             self._timer.set()
 
     def handle_packet(self, source: bytes) -> None:
-        if source in self._plan.watched:
+        pod = self._world.kubernetes.pods_by_address.get(source)
+        if source in self._plan.watched and (pod is None or pod.exists):
             self._heard.add(source)
 
     def _update(self) -> None:
@@ -269,8 +270,7 @@ class Detour:
         chosen = probes.choose_probes(self._plan, plane.view.nodes, self._timeline.living, plane.rng)
         for node, addresses in chosen.items():
             for address in addresses:
-                if (pod := self._world.kubernetes.pods_by_address.get(address)) is None or pod.exists:
-                    self._world.ask_kernel(plane.name, node, partial(self.handle_packet, address))
+                self._world.ask_kernel(plane.name, node, partial(self.handle_packet, address))
         self._timeline.handle_probes(chosen, now)
 
     def list_leftovers(self) -> Iterator[str]:

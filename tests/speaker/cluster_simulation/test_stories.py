@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from tests.speaker.cluster_simulation import shrinking
@@ -9,6 +11,7 @@ from tests.speaker.cluster_simulation.runner import Failure, run_story
 from tests.speaker.cluster_simulation.site import Site
 from tests.speaker.cluster_simulation.stories import Event, Kind, Story, draw_story
 
+FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 STORIES = {
     "a node dies": Story(Site(), (Event(8, Kind.POWER_OFF, 60, (1,), delay=5),)),
     "a node pauses": Story(Site(), (Event(8, Kind.PAUSE, 3.5, (1,)),)),
@@ -49,7 +52,7 @@ def test_the_promises_hold_if(name):
     assert failure is None, f"\n{STORIES[name]}\n{failure}"
 
 
-@pytest.mark.parametrize("seed", range(400))
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + 400))
 def test_the_promises_hold_in_a_random_story(seed):
     check(draw_story(seed))
 

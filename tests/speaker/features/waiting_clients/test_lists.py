@@ -219,6 +219,15 @@ def test_after_a_return_only_a_rebooted_nodes_clients_are_prompted(end, pod_node
     assert bool(run(backup, 5, 1e9, pod_nodes)) == (end is NodeState.REBOOTED)
 
 
+def test_a_list_from_a_short_return_counts_at_the_next_death():
+    backup = make_backup(1)
+    report(backup, DEAD)
+    report(backup, Absence("a", NodeState.RETURNING, is_overdue=True))
+    assert backup.handle_update(share(make_sharing(), [key(2)])["b"])
+    report(backup, DEAD)
+    assert run(backup, 0, 0.5) == {PROMPT_DELAYS[0]: [1, 2]}
+
+
 def test_a_backup_whose_control_plane_has_restarted_gets_the_list_again():
     """Its data plane, and so its start ID, stays.  The only client is idle, so no new connection follows."""
     sharing, backup = make_sharing(), Backups("b", is_restarted=True)
