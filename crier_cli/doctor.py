@@ -17,7 +17,7 @@ import trio
 
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
 from crier.diagnosis.checks.client.next_hop import warn_of_redirect
-from crier.diagnosis.checks.node_death import describe_node_death
+from crier.diagnosis.checks.node_death import describe_node_death, recommend_graceful_shutdown
 from crier.diagnosis.checks.nodes import report_pod_failover_inactive
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, merge_findings
@@ -170,6 +170,7 @@ async def examine(command: Command, options: ReadOptions) -> tuple[ClusterState,
     with waiting_for(DIAGNOSIS):
         # How long a node's death would last, and what shortens it.  `crier status` does not show that.
         advice = [*describe_node_death(cluster), *report_pod_failover_inactive(cluster)]
+        advice += recommend_graceful_shutdown(cluster)
         with suppress(NotRead):
             advice += describe_bgp_failover(cluster)
         findings = (*permissions, *diagnose(cluster), *advice, *await _check_redirects(cluster))

@@ -5,6 +5,8 @@ kernel may reply for a minute.  The sign of a reboot is that the kubelet ends, t
 where no kubelet is visible, because it has updates of its own.  Each of the speaker's two processes checks
 that by itself, because systemd sends the signal to both.  If the kubelet ends later, the peers notice it
 (`dataplane/peers/reboots.py`).
+
+The sign is a guess, so it moves VIPs and routes, but closes no connection.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ from speaker.ipc.messages import (
     VipStatuses,
 )
 from speaker.metrics import Metrics
-from speaker.node_shutdown import RebootCheck
+from speaker.node_shutdown import SIGNAL_SPREAD, RebootCheck
 from speaker.settings import BgpType, Settings
 
 log = logs.get(__name__)
@@ -252,9 +252,9 @@ class ControlPlane:
         await self.bgp.close(is_reboot=is_reboot)
 
     async def _end_connections_at_shutdown(self) -> None:
-        node = self.watches.nodes.objects.get(self._settings.node_name)
-        # This cannot be undone, so only the kubelet counts.  kube-proxy may just have an update of its own.
-        if (node and node.is_shutting_down) or await self.reboot_check.is_reboot(has_kube_proxy=False):
+        """End them only on the kubelet's word.  That it stops, too, is no proof: it may just restart."""
+        await trio.sleep(SIGNAL_SPREAD)  # it stops the pods while it still writes the Node's condition
+        if (node := self.watches.nodes.objects.get(self._settings.node_name)) and node.is_shutting_down:
             await self.features.end_connections()
 
     async def _plan_and_send(self) -> None:

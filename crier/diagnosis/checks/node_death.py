@@ -51,6 +51,17 @@ def describe_node_death(cluster: ClusterState) -> Iterator[Finding]:
         yield replace(finding, check=CHECK, about="" if is_everywhere else finding.about)
 
 
+def recommend_graceful_shutdown(cluster: ClusterState) -> Iterator[Finding]:
+    """Yield a note, because Crier cannot read the kubelets' configuration."""
+    nodes = cluster.read_part.nodes.values()
+    if len(nodes) > 1 and not all(node.distribution.has_graceful_shutdown for node in nodes):
+        text = (
+            "a reboot can look like a death unless the kubelet has a shutdownGracePeriod; if it has none,"
+            " set one (docs/operate/maintenance.md)"
+        )
+        yield Finding("note", text, grade="follows", check=CHECK)
+
+
 class _Outlook:
     """Judges the detour of each node.  A *gap* is traffic through that node which the detour would miss."""
 

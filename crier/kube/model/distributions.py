@@ -41,6 +41,8 @@ class Distribution:
     """The TCP ports of its own programs for managing and joining nodes."""
     metallb_addon: str = ""
     """What its own way of installing MetalLB can destroy after a migration; "" if it has none."""
+    has_graceful_shutdown: bool = False
+    """True if its kubelet has a `shutdownGracePeriod` by default."""
 
     @property
     def has_shell(self) -> bool:
@@ -82,6 +84,7 @@ DISTRIBUTIONS: Final = (
         set_strict_arp="set strictARP for kube-proxy in the machine configuration; run talosctl upgrade-k8s",
         owned_labels_annotation="talos.dev/owned-labels",
         management_ports=(50000, 50001),
+        has_graceful_shutdown=True,
     ),
     Distribution(
         name="MicroK8s",

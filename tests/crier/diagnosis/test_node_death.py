@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from crier.diagnosis.checks.node_death import describe_node_death
+from crier.diagnosis.checks.node_death import describe_node_death, recommend_graceful_shutdown
 from crier.inspect.cluster import Controller
 from crier.inspect.speaker_documents import (
     AvoidedPods,
@@ -17,6 +17,7 @@ from crier.inspect.speaker_documents import (
     NetfilterUse,
     SpeakerInterface,
 )
+from crier.kube.model.distributions import recognize_distribution
 from crier_cli.why.command import explain
 from crier_cli.why.explanation import choose_steps
 from tests.crier.diagnosis.builders import ESTABLISHED, with_host
@@ -65,6 +66,16 @@ def test_that_line_names_the_proxies_or_says_that_there_is_none():
     assert "; no Service counts as a proxy" in describe(current())[0][1]
     proxy = with_web(current(), labels={"app.kubernetes.io/name": "rke2-traefik"})
     assert f"; proxies: {KEY}" in describe(proxy)[0][1]
+
+
+@pytest.mark.parametrize(("system", "count", "notes"), [("+k3s", 2, 1), ("+k3s", 1, 0), ("Talos (", 2, 0)])
+def test_graceful_shutdown_is_recommended_where_it_may_be_missing(system, count, notes):
+    distribution = recognize_distribution(system, ())
+    nodes = {name: replace(node(name), distribution=distribution) for name in NODES[:count]}
+    findings = recommend_graceful_shutdown(replace(current(), nodes=nodes))
+    assert [(each.severity, "shutdownGracePeriod" in str(each)) for each in findings] == [
+        ("note", True)
+    ] * notes
 
 
 def test_nothing_is_promised_for_unread_nodes():
