@@ -21,14 +21,23 @@ from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.service import Service
-from crier.ops.remedies import Remedy, edit_service, format_command, kubectl, kubectl_edit_command
+from crier.ops.remedies import (
+    Remedy,
+    describe_slices_command,
+    format_command,
+    kubectl,
+    kubectl_edit_command,
+)
 from crier.ops.text import escape_and_cut, short_list
 
 
 def check_type(cluster: ClusterState, service: Service) -> Finding | None:
     """Return why Crier ignores a Service, for its type or its loadBalancerClass; None if Crier serves it."""
     if not service.is_load_balancer:
-        remedy = Remedy("set its spec.type to LoadBalancer", edit_service(service.key))
+        # Do not advise the type LoadBalancer, which would expose an internal Service on the LAN.
+        remedy = Remedy(
+            "if its clients fail, check its pods", describe_slices_command(service.namespace, service.name)
+        )
         text = f"its type is {service.type}, not LoadBalancer"
         return step_finding(StepName.SERVICE, "error", text, remedy, grade="follows")
     if cluster.serves(service):

@@ -84,8 +84,11 @@ def test_a_node_that_the_controller_reports_as_down_is_named() -> None:
     ]
 
 
-def test_a_service_of_another_type_has_only_that_step() -> None:
-    assert states(explain(cluster(), service("odd", type="ClusterIP"))) == {"service": "fail"}
+def test_a_service_of_another_type_has_only_that_step_and_no_advice_to_expose_it() -> None:
+    result = explain(cluster(), service("odd", type="ClusterIP"))
+    assert states(result) == {"service": "fail"}
+    assert "LoadBalancer" not in result.remedy
+    assert "describe endpointslices" in result.command
 
 
 def test_a_mistake_in_a_pool_is_no_fault_of_healthy_vips() -> None:
