@@ -3,13 +3,20 @@
 A client's *prompt* is a SYN-ACK in its server's name, to which TCP replies with an ACK (RFC 9293 section
 3.10.7.4).  Its sequence and acknowledgement numbers are 0, by which the BPF program of connection persistence
 knows it.  A server's prompt is a SYN in its client's name, which also gets an ACK (RFC 5961 section 4.2).
-conntrack lets both pass, and so does a firewall that is built on it.
 
 Whoever gets that ACK without having the connection replies with a reset.  A healthy connection goes on.
+
+conntrack accepts a client's prompt only if it has the connection, as a firewall on the way does.  The sending
+node often has not, and calls the prompt invalid.  If its own firewall drops that, a table makes such prompts
+untracked while they are sent.
+
+pf drops a client's prompt, because it checks the numbers.  It would pass a bare ACK for the client's latest
+bytes, but only the node that is gone knew their number.
 """
 
 from __future__ import annotations
 
+import secrets
 import socket
 import time
 from collections.abc import Iterable
@@ -17,6 +24,9 @@ from contextlib import ExitStack, suppress
 from typing import Final
 
 from crier.net.conntrack import FlowTuple
+from crier.net.nftables import expressions as nft
+from crier.net.nftables.ruleset import NF_INET_LOCAL_OUT, NFT_TABLE_F_OWNER, Hook, Table
+from crier.net.nftables.table import KernelTable
 from crier.net.packets import ACK, SYN, Segment
 
 PROMPT_INTERVAL: Final = 0.6
@@ -24,6 +34,14 @@ PROMPT_INTERVAL: Final = 0.6
 BURST, PAUSE = 200, 0.004
 """Number of prompts in a row, and the seconds to the next, so that they fill no queue."""
 _KIND: Final = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+_AFTER_CONNTRACK: Final = -199
+"""There, `notrack` changes only an invalid packet, so a prompt that has an entry is still translated."""
+_UNTRACK_PROMPTS: Final = Table(
+    sets={},
+    chains={"output": (nft.meta_l4proto(socket.IPPROTO_TCP) + nft.tcp_numbers_zero() + nft.NOTRACK,)},
+    hooks={"output": Hook("filter", NF_INET_LOCAL_OUT, _AFTER_CONNTRACK)},
+    flags=NFT_TABLE_F_OWNER,
+)
 
 
 class Prompter(ExitStack):
@@ -35,6 +53,7 @@ class Prompter(ExitStack):
     def __init__(self) -> None:
         super().__init__()
         self._sockets: dict[int, socket.socket] = {}
+        self._table: KernelTable | None = None
         self.count = 0
 
     def prompt_client(self, reply: FlowTuple) -> None:
@@ -51,10 +70,22 @@ class Prompter(ExitStack):
         with suppress(OSError):
             if family not in self._sockets:
                 self._sockets[family] = self.enter_context(socket.socket(family, _KIND, socket.IPPROTO_RAW))
-            self._sockets[family].sendto(prompt.encode(), (socket.inet_ntop(family, flow.destination), 0))
+            self._send_packet(
+                self._sockets[family], prompt.encode(), socket.inet_ntop(family, flow.destination)
+            )
         self.count += 1
         if self.count % BURST == 0:
             time.sleep(PAUSE)
+
+    def _send_packet(self, sock: socket.socket, packet: bytes, destination: str) -> None:
+        try:
+            sock.sendto(packet, (destination, 0))
+        except PermissionError:  # netfilter has dropped it
+            if self._table is None:
+                self._table = KernelTable(f"crier-prompts-{secrets.token_hex(4)}")  # threads may overlap
+                self.callback(self._table.close)
+                self._table.write(_UNTRACK_PROMPTS)
+                sock.sendto(packet, (destination, 0))
 
 
 def prompt_clients(replies: Iterable[FlowTuple]) -> None:

@@ -56,7 +56,7 @@ TYPE_INET_PROTOCOL, TYPE_MARK = 12, 19
 TYPE_BITS: Final = 6
 """The type of a concatenation has this many bits for the type of each part."""
 IFNAMSIZ: Final = 16
-_SPORT_OFFSET, _DPORT_OFFSET, _TCP_FLAGS_OFFSET = 0, 2, 13
+_SPORT_OFFSET, _DPORT_OFFSET, _TCP_SEQUENCE_OFFSET, _TCP_FLAGS_OFFSET = 0, 2, 4, 13
 _SYN, _ACK = 0x02, 0x10
 
 
@@ -288,6 +288,11 @@ def tcp_flags_no_syn() -> bytes:
     return flags + _bitwise_and(bytes([_SYN])) + eq(bytes(1))
 
 
+def tcp_numbers_zero() -> bytes:
+    """`tcp sequence 0 tcp ackseq 0`."""
+    return _payload(NFT_PAYLOAD_TRANSPORT_HEADER, _TCP_SEQUENCE_OFFSET, 8) + eq(bytes(8))
+
+
 def ct_status_dnat() -> bytes:
     """`ct status dnat`."""
     return _ct(NFT_CT_STATUS) + _bitwise_and(_u32(IPS_DST_NAT)) + _cmp(NFT_CMP_NEQ, _u32(0))
@@ -358,6 +363,7 @@ def _verdict(code: Verdict, chain: str = "") -> bytes:
 
 ACCEPT: Final = _verdict(Verdict.ACCEPT)
 DROP: Final = _verdict(Verdict.DROP)
+NOTRACK: Final = _expression("notrack", {})
 REJECT_WITH_TCP_RESET: Final = _expression("reject", {NFTA_REJECT_TYPE: NFT_REJECT_TCP_RST})
 
 

@@ -344,6 +344,23 @@ def test_a_server_that_returns_gets_the_reset_unless_its_client_still_has_the_co
     assert servers[1].recv(9) == b"?"
 
 
+def test_prompts_pass_a_firewall_that_drops_invalid_packets_on_output(network):
+    """The node has forgotten one connection, like a backup.  The other one's prompt needs translation."""
+    forgotten, known = network.open_flow(TCP, OUTSIDER), network.open_flow(TCP, OUTSIDER)
+    selection = b"", conntrack.peek_original_destination, {ip_address(network.vip).packed}
+    found = netns.inside(network.node, lambda: list(conntrack.find_entries(*selection)))
+    entries = {each.original.source_port: each for each in found}
+    lost, kept = (entries[each.getsockname()[1]] for each in (forgotten, known))
+    netns.inside(network.node, lambda: conntrack.delete_entries([lost]))
+    drop = "chain out { type filter hook output priority 0; ct state invalid drop; }"
+    netns.nft(network.node, f"table inet firewall {{ {drop}; }}")
+    network.avoid(3, 4, phase=Phase.DEAD)
+    netns.inside(network.node, lambda: prompts.prompt_clients([lost.original.reverse(), kept.reply]))
+    assert_reset(forgotten)
+    assert_reset(known)
+    assert "prompts" not in network.list_rules()
+
+
 def test_the_port_of_a_connection_that_was_reset_can_be_used_again(network):
     old = network.open_flow(TCP)
     assert network.send(old) == 3
