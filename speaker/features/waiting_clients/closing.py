@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from crier.net import conntrack, prompts
-from crier.net.conntrack import IPS_ASSURED, IPS_DST_NAT, TCP_TIME_WAIT, Entry, FlowTuple
+from crier.net.conntrack import IPS_ASSURED, TCP_TIME_WAIT, Entry, FlowTuple
 from crier.net.netlink import BadNetlink
 from speaker.features.persistence.kernel.flows import FlowTables
 from speaker.features.waiting_clients import lists
@@ -41,10 +41,14 @@ def find(vips: AbstractSet[bytes], tables: FlowTables | None) -> Connections:
 
 
 def _find_entries(vips: AbstractSet[bytes]) -> Iterator[Entry]:
-    translated = IPS_ASSURED | IPS_DST_NAT
-    selection = conntrack.select_status(translated, translated)
+    selection = conntrack.select_status(IPS_ASSURED, IPS_ASSURED)
     for entry in conntrack.find_entries(selection, conntrack.peek_original_destination, vips):
-        if entry.original.protocol == socket.IPPROTO_TCP and entry.tcp_state < TCP_TIME_WAIT:
+        is_translated = entry.reply.source != entry.original.destination  # IPVS does not set IPS_DST_NAT
+        if (
+            is_translated
+            and entry.original.protocol == socket.IPPROTO_TCP
+            and entry.tcp_state < TCP_TIME_WAIT
+        ):
             yield entry
 
 
