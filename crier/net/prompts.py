@@ -19,7 +19,7 @@ from __future__ import annotations
 import secrets
 import socket
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
 from typing import Final
 
@@ -32,7 +32,10 @@ from crier.net.packets import ACK, SYN, Segment
 PROMPT_INTERVAL: Final = 0.6
 """Seconds between two prompts for one end of a connection.  Linux replies to at most one in 0.5 s."""
 BURST, PAUSE = 200, 0.004
-"""Number of prompts in a row, and the seconds to the next, so that they fill no queue."""
+"""Number of prompts in a row, and the seconds to the next: at most 50,000 a second, which fill no queue."""
+MIN_REPLIES_PER_ROUND: Final = 300
+"""Before Linux 6.0, a whole host replies to only 500 to 1,500 prompts a second."""
+MAX_EXTRA_ROUNDS: Final = 100
 _KIND: Final = socket.SOCK_RAW | socket.SOCK_NONBLOCK
 _AFTER_CONNTRACK: Final = -199
 """There, `notrack` changes only an invalid packet, so a prompt that has an entry is still translated."""
@@ -42,6 +45,16 @@ _UNTRACK_PROMPTS: Final = Table(
     hooks={"output": Hook("filter", NF_INET_LOCAL_OUT, _AFTER_CONNTRACK)},
     flags=NFT_TABLE_F_OWNER,
 )
+
+
+def schedule_rounds(connections: int, delays: Sequence[float] = (0.0, PROMPT_INTERVAL)) -> list[float]:
+    """Return the seconds until each round of prompts for this many connections.
+
+    `delays` has the rounds that even one connection gets, because a packet can be lost.  After the second of
+    them come as many as an old Linux needs to reply to all.
+    """
+    extra = min(connections // MIN_REPLIES_PER_ROUND, MAX_EXTRA_ROUNDS)
+    return sorted([*delays, *(delays[1] + number * PROMPT_INTERVAL for number in range(1, extra + 1))])
 
 
 class Prompter(ExitStack):

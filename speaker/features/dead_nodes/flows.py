@@ -67,7 +67,8 @@ def _is_one_way(entry: Entry) -> bool:
 class Remainder:
     """What `apply_detours` leaves to its caller."""
 
-    has_prompted: bool = False
+    prompted: int = 0
+    """The number of clients that were prompted."""
     unreplied: list[Entry] = field(default_factory=list)
     """The entries with `Action.MOVE_IF_PROVISIONAL`."""
     orphans: list[FlowTuple] = field(default_factory=list)
@@ -87,7 +88,7 @@ def apply_detours(detours: Mapping[Frontend, Detour], *, is_last: bool = False) 
     with Prompter() as prompter:
         if detours:
             conntrack.delete_entries(_sort_out(detours, prompter, remainder, is_last=is_last))
-        remainder.has_prompted = prompter.count > 0
+        remainder.prompted = prompter.count
     return remainder
 
 

@@ -146,7 +146,7 @@ class Kernel:
         except OSError:
             self._rounds.handle_failure(trio.current_time())
             raise
-        self._rounds.handle_success(trio.current_time(), has_prompted=remainder.has_prompted)
+        self._rounds.handle_success(trio.current_time(), prompted=remainder.prompted)
         self._problem = ""
         for node, count in _sum_by_node(remainder.moved, plan.watched).items():
             self._report(node, Connections(moved=count))

@@ -11,11 +11,9 @@ from math import inf
 from typing import Final
 
 from crier.net.conntrack import FlowTuple
-from crier.net.prompts import PROMPT_INTERVAL
+from crier.net.prompts import PROMPT_INTERVAL, schedule_rounds
 from speaker.features.dead_nodes.plan import Detour, Plan
 
-MAX_PROMPTS: Final = 2
-"""How often a client is prompted, because a packet can be lost."""
 SERVER_PROMPT_DELAYS: Final = (0.0, 1.0, 11.0)
 """Seconds from the end of a node's detour to the prompts for its pods.  A conntrack entry that has seen the
 reset may be in their way for 10 s."""
@@ -24,34 +22,47 @@ MAX_ORPHANS: Final = 20_000
 
 
 class Rounds:
-    """Schedules the rounds through conntrack.  The round after the last prompts deletes the entries."""
+    """Schedules the rounds through conntrack.  The round after the last prompts deletes the entries.
+
+    Whenever the number of open connections falls, the others get all their rounds again.  That it stays is no
+    reason to stop earlier: an old kernel's conntrack may not notice the resets of the rules.
+    """
 
     def __init__(self) -> None:
         self.due_at = inf
-        self._prompts = 0
-        """Number of rounds since the first one that has prompted a client."""
+        self._open = inf
+        """The lowest number of clients in one round, since the first round that has prompted any."""
+        self._rounds_left = inf
+        """Number of further rounds with prompts."""
 
     def handle_plan(self, before: Plan, after: Plan, now: float) -> None:
         """Start again if a plan that was written affects flows that no round has looked for yet."""
         if after is not before and not all(
             _is_covered(each, before.detours.get(key)) for key, each in after.detours.items()
         ):
-            self.due_at, self._prompts = now, 0
+            self.start_again(now)
+
+    def start_again(self, now: float) -> None:
+        self.due_at, self._open, self._rounds_left = now, inf, inf
 
     @property
     def is_first(self) -> bool:
         """True until a round has prompted a client.  Later ones find the same connections again."""
-        return self._prompts == 0
+        return self._open == inf
 
     def begin(self) -> bool:
         """Note that a round begins.  Return whether it is the last one."""
         self.due_at = inf
-        return self._prompts == MAX_PROMPTS
+        return self._rounds_left == 0
 
-    def handle_success(self, now: float, *, has_prompted: bool) -> None:
+    def handle_success(self, now: float, *, prompted: int) -> None:
         has_started_again = self.due_at < inf
-        if not has_started_again and self._prompts < MAX_PROMPTS and (has_prompted or self._prompts):
-            self.due_at, self._prompts = now + PROMPT_INTERVAL, self._prompts + 1
+        if has_started_again or self._rounds_left == 0 or (self.is_first and not prompted):
+            return
+        if prompted < self._open:
+            self._open, self._rounds_left = prompted, len(schedule_rounds(prompted)) if prompted else 1
+        self._rounds_left -= 1
+        self.due_at = now + PROMPT_INTERVAL
 
     def handle_failure(self, now: float) -> None:
         self.due_at = min(self.due_at, now + PROMPT_INTERVAL)
@@ -87,7 +98,8 @@ class Orphans:
         """Schedule the prompts for the nodes that are no longer gone.  After a reboot, they do no harm."""
         for node in [each for each in self._by_node if each not in gone]:
             connections = self._by_node.pop(node)
-            self._prompts += [(now + delay, connections) for delay in SERVER_PROMPT_DELAYS]
+            delays = schedule_rounds(len(connections), SERVER_PROMPT_DELAYS)
+            self._prompts += [(now + delay, connections) for delay in delays]
 
     def take_due(self, now: float) -> set[FlowTuple]:
         """Return the connections whose servers are to be prompted now."""

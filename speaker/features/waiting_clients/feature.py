@@ -97,6 +97,9 @@ class WaitingClients(Feature):
         )
 
     async def end_connections(self) -> None:
+        await self._close(has_time=False)
+
+    async def _close(self, *, has_time: bool) -> None:
         vips = {ip_to_bytes(address) for each in self._plan.services.values() for address in each.addresses}
         connections = await trio.to_thread.run_sync(closing.find, vips, self._persistence.tables)
         if not (count := max(len(connections.entries), len(connections.keys))):
@@ -104,9 +107,10 @@ class WaitingClients(Feature):
         await trio.sleep(FINISHING_TIME)
         log.info("ending_connections", connections=count)
         await trio.to_thread.run_sync(closing.forget, connections, self._persistence.tables)
-        await trio.to_thread.run_sync(closing.prompt_both_ends, connections)
-        await trio.sleep(prompts.PROMPT_INTERVAL)
-        await trio.to_thread.run_sync(closing.prompt_both_ends, connections)
+        started_at = trio.current_time()
+        for delay in prompts.schedule_rounds(count if has_time else 1):
+            await trio.sleep_until(started_at + delay)
+            await trio.to_thread.run_sync(closing.prompt_both_ends, connections)
 
     def _send(self, messages: Iterable[tuple[str, lists.Message]]) -> None:
         for node, message in messages:
@@ -164,7 +168,7 @@ class WaitingClients(Feature):
     async def _close_on_request(self) -> None:
         while True:
             await self._closing_due.wait()
-            await self.end_connections()
+            await self._close(has_time=True)
 
 
 def _find_pod_nodes(plan: L2Plan, ports: AbstractSet[VipPort]) -> Iterator[tuple[VipPort, frozenset[str]]]:

@@ -216,11 +216,11 @@ async def test_flows_end_when_the_node_is_dead_unless_the_pod_is_heard(cluster, 
 
 
 @pytest.mark.parametrize(
-    ("outcomes", "last_rounds"),
-    [([False], [False]), ([True, False, False], [False, False, True]), ([True] * 3, [False, False, True])],
+    ("prompted", "last_rounds"),
+    [([0], [False]), ([1, 0, 0], [False, False, True]), ([1, 1, 0], [False, False, True])],
 )
-async def test_clients_are_prompted_twice_and_then_their_entries_go(cluster, kernel, outcomes, last_rounds):
-    kernel.apply.side_effect = map(flows.Remainder, [False, *outcomes])
+async def test_clients_are_prompted_twice_and_then_their_entries_go(cluster, kernel, prompted, last_rounds):
+    kernel.apply.side_effect = map(flows.Remainder, [0, *prompted])
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
         await report(speaker, DEAD)
