@@ -109,6 +109,11 @@ class DeadNodeAvoidance(Feature):
             "Pod addresses to which this node sends no new connections, because their node is dead.",
             lambda: len({pod for each in self._status.claimed.detours.values() for pod in each.avoided}),
         )
+        yield unlabeled_metric(
+            "crier_speaker_detour_lapses_total",
+            "Times that the rules which avoid a dead node's pods expired, because this speaker was too slow.",
+            lambda: self._kernel.lapses,
+        )
 
     async def _keep_table_current(self) -> None:
         try:

@@ -52,6 +52,9 @@ class Kernel:
         self.has_table = False
         self._plan = Plan()
         """The plan that was written last."""
+        self._lease_ends_at = inf
+        self.lapses = 0
+        """How often the lease has ended while the plan had detours."""
         self._closing: frozenset[Frontend] = frozenset()
         self._table: tuple[object, Table] | None = None
         """The inputs and the result of the last `make_table`."""
@@ -85,7 +88,19 @@ class Kernel:
             await trio.to_thread.run_sync(self._kernel.remove)
         # `follow_flows` may have closed redirects meanwhile, so `closing` is outdated.
         self._plan, self._closing = plan, (self._closing | before.list_redirected()) - redirected
+        self._note_lease(before)
         self._schedule_work(before, plan)
+
+    def _note_lease(self, before: Plan) -> None:
+        """Report if this write came too late.  Flows may have gone to avoided pods meanwhile."""
+        now = trio.current_time()
+        if before.detours and now > self._lease_ends_at:
+            self.lapses += 1
+            log.warning(
+                "detour_lapsed", nodes=sorted(before.nodes), seconds=round(now - self._lease_ends_at, 1)
+            )
+            self._rounds.start_again(now)
+        self._lease_ends_at = now + rules.LEASE_TIME
 
     def _schedule_work(self, before: Plan, plan: Plan) -> None:
         now, finishing = trio.current_time(), plan.list_finishing()

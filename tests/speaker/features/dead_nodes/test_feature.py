@@ -139,6 +139,31 @@ async def test_rules_are_shown_and_renewed_until_their_end(cluster, kernel, end)
     kernel.table.remove.assert_called_once()
 
 
+@pytest.mark.parametrize(("stall", "lapses"), [(LEASE_TIME - 2, 0), (LEASE_TIME + 2, 1)])
+async def test_rules_that_have_lapsed_are_logged_and_counted(
+    cluster, kernel, monkeypatch, caplog, stall, lapses
+):
+    stalls = []
+
+    async def take_heard(_):
+        await trio.sleep(stalls.pop() if stalls else 0)
+        return [DEAD_POD]
+
+    monkeypatch.setattr(kernel_module.Kernel, "take_heard", take_heard)
+    async with after_each_input(cluster) as speaker:
+        await set_pods(cluster, PODS)
+        await trio.sleep(2 * LEASE_TIME)
+        await report(speaker, SILENT)
+        await until_avoided(speaker, ["iris2"])
+        stalls.append(stall)
+        await trio.sleep(4 * LEASE_TIME)
+        assert (
+            b"\ncrier_speaker_detour_lapses_total %d\n" % lapses in speaker.program.metrics.registry.render()
+        )
+    assert caplog.text.count("detour_lapsed") == lapses
+    assert kernel.apply.call_count == 1 + lapses, "the SYNs that were sent meanwhile move"
+
+
 async def test_why_does_not_test_the_avoided_pods(cluster, kernel, monkeypatch):
     monkeypatch.setattr(service_check, "try_connect", AsyncMock(return_value=""))
     async with after_each_input(cluster, "--self-check-interval=0") as speaker:
