@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
+from crier.net.prompts import schedule_rounds
 from crier.ops.dicts import put_as_newest
 from speaker.features.waiting_clients import lists
 from speaker.features.waiting_clients.lists import MAX_CONNECTIONS, Clients, Request, Update, VipPort
@@ -139,7 +140,8 @@ class Backups:
                 if port not in pod_nodes:
                     del job.clients[port]
                 elif pod_nodes[port] - silent and not job.is_suspended:
-                    job.prompts_at[port] = [now + delay for delay in PROMPT_DELAYS]
+                    busiest = lists.count_of_busiest_host(port, job.clients[port])
+                    job.prompts_at[port] = [now + delay for delay in schedule_rounds(busiest, PROMPT_DELAYS)]
 
     def take_first_prompts(self, now: float) -> dict[str, int]:
         """Return for each node how many of its clients `take_due` will now prompt for the first time."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from array import array
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import batched, chain, compress, islice
 from operator import not_
@@ -85,6 +85,12 @@ def decode(payload: bytes) -> Message:
 
 def count(clients: Iterable[tuple[VipPort, bytes]]) -> int:
     return sum(len(each) // port.client_size for port, each in clients)
+
+
+def count_of_busiest_host(port: VipPort, packed: bytes) -> int:
+    """Return the most connections that one client address has to a port."""
+    starts = range(0, len(packed), port.client_size)
+    return max(Counter(packed[start : start + len(port.vip)] for start in starts).values(), default=0)
 
 
 def list_replies(clients: Clients) -> Iterator[FlowTuple]:

@@ -197,6 +197,15 @@ def test_a_reboot_prompts_at_once_but_only_the_former_clients():
     assert run(backup, 0, 1e9) == {delay: [1] for delay in PROMPT_DELAYS}
 
 
+@pytest.mark.parametrize(("hosts", "rounds"), [(1, 17), (100, len(PROMPT_DELAYS))])
+def test_a_host_with_many_connections_gets_more_rounds(hosts, rounds):
+    backup = make_backup(1)
+    keys = (key(port, f"198.51.100.{port % hosts}") for port in range(3000))
+    assert backup.handle_update(share(make_sharing(), keys)["b"])
+    report(backup, DEAD)
+    assert len(run(backup, 0, 1e9)) == rounds
+
+
 def test_the_clients_of_a_lone_primary_wait_for_another_pod():
     backup = make_backup(1)
     report(backup, DEAD)
