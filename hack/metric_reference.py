@@ -56,6 +56,7 @@ def list_feature_metrics(feature_class: Any) -> Iterable[Family]:
         return ()
     context = MagicMock(settings=SETTINGS)
     context.dataplane.hello.node = SETTINGS.node_name
+    context.dataplane.hello.controlplane_starts = 1
     feature = feature_class(*(context for _ in inspect.signature(feature_class).parameters))
     return list(feature.list_metrics())
 

@@ -232,6 +232,12 @@ class Settings(CommonSettings):
         help="do that also for ClusterIPs and for the backends of ingress controllers; false: only for VIPs;"
         " by default true, except with --lb-class",
     )
+    early_resets_in_cluster: bool = flags.switch(
+        "--early-resets-in-cluster",
+        env="CRIER_EARLY_RESETS_IN_CLUSTER",
+        help="end open flows to ClusterIPs, and those of ingress controllers to pods without a substitute,"
+        " after --connection-wait; false: once Kubernetes drops the pod",
+    )
     metallb_election: bool = flags.switch(
         "--metallb-election",
         env="CRIER_METALLB_ELECTION",
@@ -251,7 +257,7 @@ class Settings(CommonSettings):
         default=5,
         minimum=0,
         maximum=3600,
-        help="seconds of a node's silence until its connections are reset, and proxies are redirected",
+        help="seconds of a node's silence until its VIP connections are reset, and proxies are redirected",
     )
     planned_moves: bool = flags.switch(
         "--optional-moves",

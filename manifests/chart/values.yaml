@@ -207,6 +207,9 @@ speaker:
   avoidDeadNodes: true
   # do that also for ClusterIPs and for the backends of ingress controllers; false: only for VIPs; null: true, except with loadBalancerClass
   avoidDeadNodesInCluster: null
+  # end open flows to ClusterIPs, and those of ingress controllers to pods without a substitute, after connectionWait;
+  # false: once Kubernetes drops the pod
+  earlyResetsInCluster: false
   # target for the time from a node's failure until others take its VIPs, 10ms to 10s; below 100ms it needs keepConnections
   failoverTime: 100ms
   # for how long a node may be silent before its pods become unready, or a takeover may reset its connections, 0s to 10s
@@ -214,7 +217,7 @@ speaker:
   # open connections stay with their node when a VIP moves; with false, moves reset them, and failovers wait for hiccupTime;
   # false leaves the capabilities, so that speakers remove their program
   keepConnections: true
-  # seconds of a node's silence until its connections are reset, and proxies are redirected, 0 to 3600
+  # seconds of a node's silence until its VIP connections are reset, and proxies are redirected, 0 to 3600
   connectionWait: 5
   # false drops the capabilities NET_ADMIN, BPF and PERFMON, the SELinux type spc_t and both hostPath volumes, if a policy
   # forbids them; then moves reset open connections, and failovers wait for hiccupTime

@@ -24,6 +24,7 @@ from crier.kube.model.proxies import counts_as_proxy
 from crier.kube.model.service import Service
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy
 from crier.ops.text import short_list
+from crier.policy.authorities import describe_ends
 
 CHECK: Final = "node-death"
 POD_FAILOVER: Final = "pod failover (docs/guides/failover-time.md)"
@@ -143,12 +144,12 @@ class _Outlook:
         documents = self._cluster.speaker_reports.values()
         detection = max(each.dataplane.failover_time_in_use for each in documents)
         wait = max(each.connection_wait for each in self._settings.values())
-        targets, proxies = (
-            ("VIPs and ClusterIPs", ", and proxies be redirected,") if in_cluster else ("VIPs", "")
-        )
+        early_resets = all(each.early_resets for each in self._settings.values())
+        ends = describe_ends(wait, in_cluster=in_cluster, early_resets=early_resets)
+        targets = "VIPs and ClusterIPs" if in_cluster else "VIPs"
         text = (
             f"new connections to {targets} would avoid a dead node's pods after about "
-            f"{max(0.1, round(detection, 1)):g} s; open ones would end{proxies} after {wait} s"
+            f"{max(0.1, round(detection, 1)):g} s; open ones would end {ends}"
         )
         if in_cluster:
             text += f"; {self._name_proxies()}"

@@ -20,6 +20,7 @@ from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.inspect.cluster import ClusterState
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command
 from crier.ops.text import short_list
+from crier.policy.authorities import describe_ends
 
 
 @check("pressure", ok="every node has free disk space and memory", needs=["nodes"])
@@ -111,9 +112,11 @@ def pods_are_avoided(survey: Survey) -> Iterator[Finding]:
     if services:
         evidence.append(f"it has pods of {short_list(services)}")
     detours = [document.detour for document in avoiding.values()]
-    if all(each.in_cluster for each in detours):
+    if in_cluster := all(each.in_cluster for each in detours):
         evidence.append("this includes ClusterIPs, and soon the requests of ingress controllers")
-    evidence.append(f"open flows end after {max((each.connection_wait for each in detours), default=0)} s")
+    wait = max((each.connection_wait for each in detours), default=0)
+    ends = describe_ends(wait, in_cluster=in_cluster, early_resets=all(each.early_resets for each in detours))
+    evidence.append(f"open flows end {ends}")
     yield Finding(
         "warning",
         f"new connections{through} avoid the pods on {short_list(nodes)}",

@@ -5,6 +5,7 @@ Until then, in an outage of the whole LAN, and in an even split, a fault may onl
 
 1. A flow may end or move if it needs that node, and a new one could succeed.  The clients on that node keep
    their flows, because its speaker decides nothing.  Both ends must learn that a connection is over.
+   Flows to a ClusterIP or a shard stay, because no trial lasts until Kubernetes notices.
 2. A VIP may stay away from that node, unless all pods of its Service are there.
 3. A proxy may get a substitute for a pod there, but the same one on all nodes, and none for a shard.
 """
@@ -19,8 +20,8 @@ from lab.application.cluster import VICTIM
 from lab.nemesis.health import PATH_TEST_INTERVAL
 from lab.nemesis.traces.faults import CONNECTION_WAIT, LONG_PAUSE, FaultKind
 from lab.nemesis.traces.oracle import Trace, TraceKind, find_traces
-from lab.nemesis.traces.records import Flow, FlowKind, Route, Trial
-from lab.nemesis.traces.services import API, PRIMARY, REPLICATED, SHARDS
+from lab.nemesis.traces.records import Entrance, Flow, FlowKind, Route, Trial
+from lab.nemesis.traces.services import API, PRIMARY, SHARDS
 
 RECOVERY_TIME: Final = 3.0
 """Seconds after a fault within which hosts must have found their neighbors again.  They ask each second."""
@@ -70,8 +71,13 @@ class _Rules:
 
     def _may_leave(self, route: Route, pod: str) -> bool:
         """Return whether a route needs a node that was given up, and has an alternative."""
-        has_alternative = route.service not in (PRIMARY, SHARDS) and route.origin not in self._given_up
-        return has_alternative and not self._given_up.isdisjoint((_find_entry(route), pod))
+        is_for_crier = _is_crier_in_charge(route) and route.origin not in self._given_up
+        return is_for_crier and not self._given_up.isdisjoint((_find_entry(route), pod))
+
+
+def _is_crier_in_charge(route: Route) -> bool:
+    """Return whether Crier may end a route's flows before Kubernetes notices."""
+    return route.entrance is not Entrance.CLUSTER_IP and route.service not in (PRIMARY, SHARDS)
 
 
 def _find_entry(route: Route) -> str:
@@ -102,7 +108,7 @@ def _must_leave_victim(flow: Flow) -> bool:
     route = flow.route
     if not flow.kind.is_lasting or not flow.paths or route.origin == VICTIM:
         return False
-    if route.service not in (API, *REPLICATED):
+    if not _is_crier_in_charge(route):
         return False
     has_entered_there = _find_entry(route) == VICTIM and not flow.kind.is_udp  # a session may keep its pod
     return flow.paths[0].pod == VICTIM or has_entered_there

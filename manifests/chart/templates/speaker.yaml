@@ -69,6 +69,9 @@ spec:
             {{- if kindIs "bool" $values.avoidDeadNodesInCluster }}
             - --avoid-dead-nodes-in-cluster={{ $values.avoidDeadNodesInCluster }}
             {{- end }}
+            {{- if $values.earlyResetsInCluster }}
+            - --early-resets-in-cluster
+            {{- end }}
             {{- if $values.metallbElection }}
             - --metallb-election
             {{- end }}

@@ -128,6 +128,7 @@ class Documents:
                 for_vips=self._settings.avoid_dead_nodes,
                 in_cluster=self._settings.avoids_in_cluster,
                 connection_wait=self._settings.connection_wait,
+                early_resets=self._settings.early_resets_in_cluster,
                 pod_failover=self._settings.pod_failover,
             ),
         )

@@ -23,6 +23,8 @@ from crier.kube.model.other_hosts import OtherHost
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
 from crier.ops.containment import Failure
+from crier.policy.authorities import describe_ends
+from speaker.settings import Settings
 
 COMPONENT: Final = "metallb-speaker"
 
@@ -91,13 +93,14 @@ def kube_proxy(node: str, problem: str) -> Event:
     return Event(about, "Warning", "KubeProxyFailed", message)
 
 
-def pods_avoided(node: str, *, in_cluster: bool) -> Event:
-    """Return the event which says that the speakers avoid a node's pods.  `in_cluster`: not only for VIPs."""
+def pods_avoided(node: str, settings: Settings) -> Event:
+    """Return the event which says that the speakers avoid a node's pods."""
+    in_cluster, early_resets = settings.avoids_in_cluster, settings.early_resets_in_cluster
     targets = "VIPs and ClusterIPs" if in_cluster else "VIPs"
-    proxies = ", and after the hiccup time those of proxies" if in_cluster else ""
+    ends = describe_ends(settings.connection_wait, in_cluster=in_cluster, early_resets=early_resets)
     message = (
-        f"the node is silent, hangs or reboots, so new connections to {targets} go to the pods on other nodes"
-        f"{proxies}; open flows to its pods end after --connection-wait"
+        f"the node is silent, hangs or reboots, so new connections to {targets} go to the pods on other"
+        f" nodes; if it stays silent, open ones end {ends}"
     )
     return Event(Reference("v1", "Node", "", node, node), "Warning", "PodsAvoided", message)
 

@@ -3,6 +3,7 @@
 kube-proxy and ingress controllers go on choosing such pods until the EndpointSlices change.  That takes most
 of a minute, and does not happen at all without an API server.  Meanwhile each speaker does the DNAT itself,
 just before kube-proxy would.  That is the *detour*.  The speakers need not agree.
+`crier/policy/authorities.py` says when open flows end.
 
     timeline.py        which nodes are gone, and what happens to their pods when
     port_pods.py       sorts the pods of each port of a Service: those to use, and those of gone nodes

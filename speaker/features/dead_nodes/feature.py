@@ -222,6 +222,7 @@ class DeadNodeAvoidance(Feature):
             is_current=cluster.is_current,
             lb_class=settings.lb_class,
             in_cluster=settings.avoids_in_cluster,
+            early_resets=settings.early_resets_in_cluster,
             is_ipvs=self._kube_proxy.is_ipvs,
         )
 
@@ -274,10 +275,9 @@ class DeadNodeAvoidance(Feature):
             self._check_due.set()
 
     def _report_avoided(self, nodes: set[str]) -> None:
-        in_cluster = self._context.settings.avoids_in_cluster
         for node in sorted(nodes):
             if self._context.dataplane.should_report_node(node):
-                self._context.record_event(events.pods_avoided(node, in_cluster=in_cluster))
+                self._context.record_event(events.pods_avoided(node, self._context.settings))
 
     async def _check_detour(self) -> None:
         """Check that the detour is right and takes effect.  That can be slow, so the table does not wait."""

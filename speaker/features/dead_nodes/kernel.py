@@ -109,7 +109,7 @@ class Kernel:
         if finishing - before.list_finishing():
             self._census_at = now
         for frontend, detour in before.detours.items() if plan is not before else ():
-            if detour.kind is Kind.POD and frontend not in plan.detours:
+            if detour.kind is Kind.POD and detour.backends and frontend not in plan.detours:
                 self._uncounted[frontend] = before.watched.get(frontend.address, "")
         if self._closing or self._uncounted or now >= self._find_next_work():
             self._flows_due.set()

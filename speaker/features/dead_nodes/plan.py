@@ -21,6 +21,7 @@ from crier.kube.model.addresses import Address, Network
 from crier.kube.model.endpoints import EndpointNodes
 from crier.kube.model.service import Service
 from crier.net.packets import ip_to_bytes
+from crier.policy.authorities import Authority, Target, find_authority
 from speaker.features.dead_nodes import redirects
 from speaker.features.dead_nodes.port_pods import Backend, GonePod, Inputs, PortKey, PortPods, sort_pods
 
@@ -33,7 +34,7 @@ class Kind(Enum):
     """With `externalTrafficPolicy: Local`, which kube-proxy ignores for pods and for its own node."""
     CLUSTER_IP = "cluster-ip"
     POD = "pod"
-    """A dead pod, to which a proxy connects.  Such a detour is a *redirect*."""
+    """A dead pod, to which a proxy connects.  With a substitute, such a detour is a *redirect*."""
 
 
 class Frontend(NamedTuple):
@@ -49,6 +50,7 @@ class Detour(NamedTuple):
 
     kind: Kind
     backends: tuple[Backend, ...]
+    """If there is none, the detour only ends open flows."""
     avoided: frozenset[bytes]
     """The addresses of the pods that would get new flows, too, without the detour."""
     dead: frozenset[bytes]
@@ -105,12 +107,12 @@ def make_plan(inputs: Inputs) -> Plan:
     slices: dict[str, list[EndpointNodes]] = {}
     for each in inputs.slices:
         slices.setdefault(each.service_key, []).append(each)
-    plan = Plan(ports=sort_pods(inputs, slices))
+    proxies = redirects.list_own_proxies(inputs, slices) if inputs.in_cluster else []
+    plan = Plan(ports=sort_pods(inputs, slices, has_proxies=bool(proxies)))
     for key, pods in plan.ports.items():
         # A connection ends only if a new one could succeed, so a port without another pod gets no detour.
         if (pods.avoided or pods.dead) and pods.chosen:
             _add_detours(plan, inputs, key, pods)
-    proxies = redirects.list_own_proxies(inputs, slices) if inputs.in_cluster and plan.ports else []
     if proxies:
         _add_redirects(plan, inputs, proxies)
     if inputs.substitutes:
@@ -152,7 +154,8 @@ def _add_detours(plan: Plan, inputs: Inputs, key: PortKey, pods: PortPods) -> No
         if len(address) != key.address_size:
             continue
         frontend = Frontend(address, pods.protocol, pods.port)
-        plan.detours[frontend] = Detour(kind, pods.chosen, avoided, pods.dead, sources)
+        ending = _list_ending(inputs, Target.CLUSTER_IP if kind is Kind.CLUSTER_IP else Target.VIP, [pods])
+        plan.detours[frontend] = Detour(kind, pods.chosen, avoided, ending, sources)
         if nodes:
             plan.nodes |= nodes
             plan.services.add(key.service)
@@ -164,10 +167,24 @@ def _add_redirects(plan: Plan, inputs: Inputs, proxies: Sequence[bytes]) -> None
     sources = {size: tuple(ip_network(each) for each in proxies if len(each) == size) for size in (4, 16)}
     for pod, substitute, users in redirects.find_redirects(inputs, plan.ports):
         frontend = _make_frontend(pod)
-        if (own := sources[len(frontend.address)]) and frontend not in plan.detours:
-            avoided, dead = frozenset({frontend.address}), _list_dead(users)
-            plan.detours[frontend] = Detour(Kind.POD, (substitute,), avoided, dead, own)
+        if not (own := sources[len(frontend.address)]) or frontend in plan.detours:
+            continue
+        address = frozenset({frontend.address})
+        if substitute is not None:
+            ending = _list_ending(inputs, Target.BACKEND, users)
+            plan.detours[frontend] = Detour(Kind.POD, (substitute,), address, ending, own)
             plan.substitutes[pod] = substitute
+        elif address <= _list_ending(
+            inputs, Target.UNIQUE_BACKEND, (each for each in users if each.remaining)
+        ):
+            plan.detours[frontend] = Detour(Kind.POD, (), frozenset(), address, own)
+
+
+def _list_ending(inputs: Inputs, target: Target, ports: Iterable[PortPods]) -> frozenset[bytes]:
+    """Return the addresses of the pods whose open flows end, if their clients have connected to this."""
+    if find_authority(target, early_resets=inputs.early_resets) is Authority.CRIER:
+        return _list_dead(ports)
+    return frozenset(address for pods in ports for address in pods.confirmed)
 
 
 def _list_dead(ports: Iterable[PortPods]) -> frozenset[bytes]:

@@ -76,6 +76,8 @@ class PortPods(NamedTuple):
     """The avoided pods that kube-proxy uses now, or may still have in its rules."""
     dead: frozenset[bytes]
     """The addresses of the pods that are given up."""
+    confirmed: frozenset[bytes]
+    """Those of them that Kubernetes has dropped, or whose node has rebooted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,15 +112,22 @@ class Inputs:
     lb_class: str = ""
     in_cluster: bool = True
     """`--avoid-dead-nodes-in-cluster`."""
+    early_resets: bool = False
+    """`--early-resets-in-cluster`."""
     is_ipvs: bool = False
     """True if that is kube-proxy's mode."""
 
 
-def sort_pods(inputs: Inputs, slices: Mapping[str, Sequence[EndpointNodes]]) -> dict[PortKey, PortPods]:
-    """Return the pods of all ports that a gone node affects.  `slices`: those of each Service."""
+def sort_pods(
+    inputs: Inputs, slices: Mapping[str, Sequence[EndpointNodes]], *, has_proxies: bool
+) -> dict[PortKey, PortPods]:
+    """Return the pods of all ports that a gone node affects.  `slices`: those of each Service.
+
+    Headless Services matter only on a node with proxies.
+    """
     sorter, room = _Sorter(inputs, _list_identities(inputs, slices)), MAX_SIZE
     ports: dict[PortKey, PortPods] = {}
-    for _, size, key in sorted(_find_affected(inputs, slices)):
+    for _, size, key in sorted(_find_affected(inputs, slices, has_proxies=has_proxies)):
         if size <= room:
             room -= size
             pods = [ReadyPods.unpack(each.ready_pods) for each in slices.get(key, ())]
@@ -144,7 +153,7 @@ def _is_headless(service: Service) -> bool:
 
 
 def _find_affected(
-    inputs: Inputs, slices: Mapping[str, Sequence[EndpointNodes]]
+    inputs: Inputs, slices: Mapping[str, Sequence[EndpointNodes]], *, has_proxies: bool
 ) -> Iterator[tuple[bool, int, str]]:
     """Yield for each Service that may need a detour: whether it lacks a VIP, its size, and its key."""
     gone, remembered = set(map(hash, inputs.phases)), {key.service for key in inputs.earlier}
@@ -152,7 +161,7 @@ def _find_affected(
         nodes = array("q", b"".join(each.ready for each in slices.get(key, ())))
         if key in remembered or not gone.isdisjoint(nodes):
             is_served = service.is_served_by(inputs.lb_class)
-            if is_served or (inputs.in_cluster and not _is_headless(service)):
+            if is_served or has_proxies or (inputs.in_cluster and not _is_headless(service)):
                 yield not is_served, len(service.ports) * len(nodes) + len(service.source_ranges), key
 
 
@@ -241,8 +250,18 @@ class _Sorter:
         remaining = {backend: pod for backend, pod in ready.items() if backend not in unwanted}
         avoided = unwanted.intersection(self._select_near(ready)) | (gone.keys() - ready.keys())
         chosen = tuple(sorted(self._select_near(remaining)))
-        dead = frozenset(address for (address, _), pod in gone.items() if self._is_dead(address, pod))
-        return PortPods(protocol, port, gone, tuple(sorted(remaining)), chosen, tuple(sorted(avoided)), dead)
+        dead = {address: pod for (address, _), pod in gone.items() if self._is_dead(address, pod)}
+        confirmed = frozenset(address for address, pod in dead.items() if pod.is_dropped or pod.is_lost)
+        return PortPods(
+            protocol,
+            port,
+            gone,
+            tuple(sorted(remaining)),
+            chosen,
+            tuple(sorted(avoided)),
+            frozenset(dead),
+            confirmed,
+        )
 
     def _is_dead(self, address: bytes, pod: GonePod) -> bool:
         return self._is_given_up(pod) and address not in self._inputs.living

@@ -27,10 +27,10 @@ MAX_PROXIES: Final = 256
 
 
 class Redirect(NamedTuple):
-    """A dead pod and its substitute."""
+    """A dead pod and its substitute, if it has one."""
 
     pod: Backend
-    substitute: Backend
+    substitute: Backend | None
     users: Sequence[PortPods]
     """The TCP ports of Services that have the dead pod."""
 
@@ -68,22 +68,27 @@ def _find_other_addresses(pods: AbstractSet[bytes], neighbors: Mapping[bytes, by
 
 
 def find_redirects(inputs: Inputs, ports: Mapping[PortKey, PortPods]) -> Iterator[Redirect]:
-    """Yield each dead pod that has a substitute."""
+    """Yield each pod that is dead in all its Services."""
     users: dict[Backend, list[PortPods]] = {}
     barred: set[Backend] = set()
+    unique: set[Backend] = set()
     for key, pods in ports.items():
         has_affinity = Sessions.AFFINITY in find_sessions(inputs.services[key.service])
         for backend, pod in pods.gone.items() if pods.protocol == socket.IPPROTO_TCP else ():
-            if backend[0] in pods.dead and not has_affinity and not pod.has_identity:
+            if backend[0] in pods.dead:
                 users.setdefault(backend, []).append(pods)
             else:
                 barred.add(backend)
+            if has_affinity or pod.has_identity:
+                unique.add(backend)
     barred.update(_find_other_uses(inputs, ports, {address for address, _ in users}))
     for backend in users.keys() - barred:
         first, *others = users[backend]
-        if candidates := set(first.remaining).intersection(*(each.remaining for each in others)):
+        candidates = set(first.remaining).intersection(*(each.remaining for each in others))
+        substitute = None
+        if candidates and backend not in unique:
             substitute = _choose_substitute(backend, candidates, inputs.substitutes.get(backend))
-            yield Redirect(backend, substitute, users[backend])
+        yield Redirect(backend, substitute, users[backend])
 
 
 def _choose_substitute(pod: Backend, candidates: AbstractSet[Backend], earlier: Backend | None) -> Backend:

@@ -155,7 +155,9 @@ def _make_verdict_map(key_types: Iterable[int], key_size: int, chains: Mapping[b
 
 def _make_frontends(family: Family, detours: Mapping[Frontend, Detour], chains: _Chains) -> Set:
     types = family.address_type, nft.TYPE_INET_PROTOCOL, nft.TYPE_INET_SERVICE
-    targets = {_encode(frontend): chains.add_detour(family, detour) for frontend, detour in detours.items()}
+    targets = {
+        _encode(key): chains.add_detour(family, each) for key, each in detours.items() if each.backends
+    }
     return _make_verdict_map(types, family.size + _PROTOCOL_AND_PORT.size, targets)
 
 

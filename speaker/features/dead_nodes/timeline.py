@@ -52,8 +52,8 @@ class Steps(NamedTuple):
     avoids_majority: bool
     """If False, they are avoided only while at least half of a Service's ready pods remain."""
     gives_up: bool
-    """All but the new pods are *dead*, unless they send a packet.  Their UDP flows move, their TCP clients
-    get a reset, and the connections of proxies go to a substitute."""
+    """All but the new pods are *dead*, unless they send a packet.  Proxies get a substitute, and as far as
+    Crier is the authority, UDP flows move and TCP clients get a reset."""
     marks: Fate
     """With FORMER, all pods become former ones.  With LOST, the former ones become lost."""
 

@@ -34,7 +34,7 @@ HIDDEN = {"netfilter_use": NetfilterUse.NOT_SEEN}
 def current(state=None, hosts=None, **flags):
     state = change_documents(
         state or cluster(),
-        detour=DetourSettings(connection_wait=5, **flags),
+        detour=DetourSettings(connection_wait=5, **{"early_resets": False, **flags}),
         dataplane=DataPlaneStatus(failover_time_in_use=0.1, hiccup_time=2),
     )
     for name in NODES:
@@ -58,7 +58,14 @@ def test_a_healthy_cluster_gets_one_line_with_the_times():
     ((severity, text),) = describe(current())
     assert severity == "ok"
     assert "VIPs and ClusterIPs would avoid a dead node's pods after about 0.1 s" in text
-    assert "open ones would end, and proxies be redirected, after 5 s" in text
+    assert (
+        "end after 5 s for VIPs and the backends of proxies, and once Kubernetes drops the pod for ClusterIPs"
+        in text
+    )
+    assert (
+        "after 5 s for VIPs, the backends of proxies, ClusterIPs and"
+        in describe(current(early_resets=True))[0][1]
+    )
     assert "bgp-failover" in describe(change_documents(current(), bgp=(ESTABLISHED,)))[0][1]
 
 

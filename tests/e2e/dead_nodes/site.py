@@ -1,7 +1,7 @@
 """Runs a lab with a real kube-proxy, and with pods that have network namespaces of their own.
 
 Tests look at one node, `OBSERVER`.  It has the VIPs, and the clients are on it or send through it.  The tests
-write the EndpointSlices themselves, so Kubernetes never notices a node's death.
+write the EndpointSlices themselves, so Kubernetes notices a node's death only in `noticed`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from lab.outside.network import set_gateway
 from lab.services import NAMESPACE, POD_NETWORKS
 from tests.e2e.dead_nodes.clients import Client
 from tests.e2e.dead_nodes.servers import Servers
-from tests.e2e.dead_nodes.services import Pod, Service
+from tests.e2e.dead_nodes.services import CONDITIONS, Pod, Service
 from tests.e2e.lab import remove_cluster
 from tests.tools.waiting import eventually, wait_until
 
@@ -167,6 +167,25 @@ class Site(Cluster):
             yield
         finally:
             self.lan.heal(node)
+
+    @contextmanager
+    def noticed(self, node: str) -> Iterator[None]:
+        """Mark a node's pods as not ready in all EndpointSlices."""
+        api = self.kubelet.api
+        before = {
+            f"{SLICES}/{each['metadata']['name']}": each["endpoints"] for each in api.get(SLICES)["items"]
+        }
+        try:
+            for path, pods in before.items():
+                after = [
+                    each | {"conditions": CONDITIONS["unready"]} if each.get("nodeName") == node else each
+                    for each in pods
+                ]
+                api.merge(path, {"endpoints": after})
+            yield
+        finally:
+            for path, pods in before.items():
+                api.merge(path, {"endpoints": pods})
 
     @contextmanager
     def without_gossip_and_pings(self, node: str) -> Iterator[None]:

@@ -1,7 +1,8 @@
 """Checks with a real kube-proxy what happens to open flows and to proxies while a pod's node is silent.
 
-The Service `app` has the pods `survivor` and `victim`, and `single` has only `victim`.  The observer has the
-VIPs, the pod `caller`, and the pods `proxy` and `denied` of an ingress controller.  The tests share one lab.
+The Service `app` has the pods `survivor` and `victim`, and `single` has only `victim`.  The headless Service
+`shards` has `shard` on the victim's node, and `twin`.  The observer has the VIPs, the pod `caller`, and the
+pods `proxy` and `denied` of an ingress controller.  The tests share one lab.
 """
 
 from contextlib import ExitStack
@@ -22,6 +23,7 @@ from tests.tools.waiting import eventually, wait_until
 pytestmark = pytest.mark.system
 
 VICTIM, WITNESS = "node-3", "node-4"
+INSIDE = "caller", OBSERVER
 ATTEMPT = 0.5
 """Seconds for which one of several attempts waits for a reply."""
 
@@ -35,7 +37,7 @@ class Shop(NamedTuple):
     def list_paths(self, service):
         """Return a client and an address for each way to a Service, in both IP families."""
         cluster_ips, vips = self.addresses[service]
-        inside = [(client, address) for client in ("caller", OBSERVER) for address in cluster_ips]
+        inside = [(client, address) for client in INSIDE for address in cluster_ips]
         return [*inside, *(("lan", vip) for vip in vips)]
 
     def open_flow(self, client, target, pod):
@@ -47,8 +49,8 @@ class Shop(NamedTuple):
                 self.flows.push(stack.pop_all())
         return flow
 
-    def open_flows(self, service, protocol, pod="victim"):
-        paths = self.list_paths(service)
+    def open_flows(self, service, protocol, pod="victim", clients=(*INSIDE, "lan")):
+        paths = [each for each in self.list_paths(service) if each[0] in clients]
         return [self.open_flow(client, Target(address, 80, protocol), pod) for client, address in paths]
 
     def list_pod_targets(self, pod="victim"):
@@ -68,7 +70,13 @@ class Shop(NamedTuple):
 def shared_shop(kube_programs, request):
     with open_site(kube_programs, 4, {}, has_bridges="bridge" in request.param) as site:
         nodes = dict.fromkeys(["caller", "proxy", "denied"], OBSERVER)
-        nodes |= {"survivor": "node-2", "victim": VICTIM, "witness": WITNESS}
+        nodes |= {
+            "survivor": "node-2",
+            "victim": VICTIM,
+            "witness": WITNESS,
+            "shard": VICTIM,
+            "twin": "node-2",
+        }
         pods = {name: site.start_pod(name, node) for name, node in nodes.items()}
 
         def select_pods(*names):
@@ -78,7 +86,8 @@ def shared_shop(kube_programs, request):
         addresses = site.create(
             Service("app", select_pods("survivor", "victim"), spec=LOAD_BALANCER),
             Service("single", select_pods("victim"), other_port, spec=LOAD_BALANCER),
-            Service("clock", select_pods("survivor", "witness"), other_port),
+            Service("clock", select_pods("survivor", "witness"), other_port, spec=LOAD_BALANCER),
+            Service("shards", select_pods("shard", "twin"), spec={"clusterIP": "None"}),
             Service("ingress", select_pods("proxy", "denied"), spec=LOAD_BALANCER, labels=traefik),
         )
         pairs = zip(("ip", "ip6"), pods["denied"].addresses, pods["survivor"].addresses, strict=True)
@@ -104,22 +113,39 @@ def shop(shared_shop, request):
         yield Shop(*shared_shop, flows)
 
 
-def test_open_flows_leave_a_dead_pod_unless_it_is_the_only_one_of_their_service(shop):
-    idle, busy, datagrams = (shop.open_flows("app", protocol) for protocol in ("TCP", "TCP", "UDP"))
+def wait_until_left(connections, datagrams):
+    for connection in connections:
+        wait_for_reset(connection)
+    for flow in datagrams:
+        for attempt in eventually(TimeoutError):
+            with attempt:
+                assert ask(flow, ATTEMPT).pod == "survivor"
+
+
+def test_open_flows_to_a_vip_leave_a_dead_pod_unless_it_is_the_only_one_and_the_others_stay(shop):
+    idle, busy, datagrams = (shop.open_flows("app", each, clients=["lan"]) for each in ("TCP", "TCP", "UDP"))
     pooled = shop.open_flows_of_proxy("victim")
     healthy = [*shop.open_flows("app", "TCP", "survivor"), *shop.open_flows("app", "UDP", "survivor")]
-    without_choice = shop.open_flows("single", "TCP")
+    staying = shop.open_flows("single", "TCP")
+    staying += [flow for each in ("TCP", "UDP") for flow in shop.open_flows("app", each, clients=INSIDE)]
+    to_shard = [shop.open_flow("proxy", each, "shard") for each in shop.list_pod_targets("shard")]
     with shop.site.cut_off(VICTIM):
         for connection in busy:
             connection.send(b"?")
-        for connection in (*idle, *busy, *pooled):
-            wait_for_reset(connection)
-        for flow in datagrams:
-            for attempt in eventually(TimeoutError):
-                with attempt:
-                    assert ask(flow, ATTEMPT).pod == "survivor"
+        wait_until_left([*idle, *busy, *pooled], datagrams)
         assert_untouched(healthy, "survivor")
-    assert_untouched(without_choice)
+    assert_untouched(staying)
+    assert_untouched(to_shard, "shard")
+
+
+def test_flows_to_a_cluster_ip_and_to_a_shard_end_when_kubernetes_notices(shop):
+    connections, datagrams = (shop.open_flows("app", each, clients=INSIDE) for each in ("TCP", "UDP"))
+    connections += [shop.open_flow("proxy", each, "shard") for each in shop.list_pod_targets("shard")]
+    to_vips = shop.open_flows("app", "TCP", clients=["lan"])
+    with shop.site.cut_off(VICTIM):
+        wait_until_left(to_vips, [])
+        with shop.site.noticed(VICTIM):
+            wait_until_left(connections, datagrams)
 
 
 def test_only_a_proxy_is_redirected_within_its_policy_and_until_the_node_returns(shop):
@@ -140,7 +166,7 @@ def test_a_node_without_gossip_and_pings_loses_only_new_flows(shop):
     """Another node dies later.  When its connections are reset, the first node's time has run out, too."""
     flows = [*shop.open_flows("app", "TCP"), *shop.open_flows("app", "UDP")]
     flows += shop.open_flows_of_proxy("victim")
-    doomed = shop.open_flows("clock", "TCP", "witness")
+    doomed = shop.open_flows("clock", "TCP", "witness", ["lan"])
     with shop.site.without_gossip_and_pings(VICTIM):
         shop.site.wait_until_avoided(VICTIM)
         shop.site.wait_until_down(VICTIM)  # or the observer would lose half of the nodes together
@@ -179,3 +205,12 @@ def test_redirects_and_open_flows_wait_for_the_connection_wait(shop):
         assert shop.find_pods_at_victim("proxy") == set()
     shop.open_flows_of_proxy("victim")
     assert_untouched(flows)
+
+
+@pytest.mark.parametrize("shop", [{"CRIER_EARLY_RESETS_IN_CLUSTER": "true"}], indirect=True, ids=["early"])
+@pytest.mark.long
+def test_with_early_resets_no_flow_waits_for_kubernetes(shop):
+    connections, datagrams = (shop.open_flows("app", each) for each in ("TCP", "UDP"))
+    connections += [shop.open_flow("proxy", each, "shard") for each in shop.list_pod_targets("shard")]
+    with shop.site.cut_off(VICTIM):
+        wait_until_left(connections, datagrams)

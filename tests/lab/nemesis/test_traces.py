@@ -78,9 +78,9 @@ def test_short_flows_may_fail_only_while_frames_are_lost(fault, at, is_allowed):
 @pytest.mark.parametrize(
     ("route", "pod", "may_end"),
     [
-        (Route(API, B), A, True),
-        (Route(API, B), C, False),
-        (Route(API, A), A, False),  # the paused node's own speaker decides nothing
+        (Route(API, B), A, False),  # Kubernetes decides for a ClusterIP
+        (Route(API, B, C), C, False),
+        (Route(API, A, A), A, False),  # the paused node's own speaker decides nothing
         (Route(VIP_ON_A), C, True),
         (Route(VIP_ON_B), A, True),
         (Route(VIP_ON_B), C, False),
@@ -98,11 +98,11 @@ def test_after_a_long_pause_a_connection_may_end_if_it_needs_the_node_and_has_an
 
 @pytest.mark.parametrize("end", [{"client_end": RESET, "is_open_at_server": True}, {"server_end": RESET}])
 def test_both_ends_must_learn_that_a_connection_is_over(end):
-    assert judge(LONG, flow(FlowKind.IDLE, Route(API, B), A, **end)) == [TraceKind.HALF_OPEN]
+    assert judge(LONG, flow(FlowKind.IDLE, Route(VIP_ON_B), A, **end)) == [TraceKind.HALF_OPEN]
 
 
 def test_the_measured_duration_counts_and_one_of_two_nodes_may_give_the_other_up():
-    ended = flow(FlowKind.BUSY, Route(API, B), A, client_end=RESET)
+    ended = flow(FlowKind.BUSY, Route(VIP_ON_B), A, client_end=RESET)
     assert judge(SHORT, ended, measured=CONNECTION_WAIT + 1) == []
     assert judge(SPLIT, ended, size=2) == []
 
@@ -137,8 +137,9 @@ def test_a_program_must_not_exit():
 
 
 def test_a_long_pause_must_show_the_detour():
-    pool, proxy = Route(API, B), Route(API, B, A)
+    pool, proxy = Route(VIP_ON_B), Route(API, B, A)
     with_detour = [
+        flow(FlowKind.IDLE, Route(API, B), A),
         flow(FlowKind.IDLE, pool, A, client_end=RESET),
         flow(FlowKind.SESSION, pool, A, C),
         flow(FlowKind.REQUEST, proxy, C),

@@ -47,6 +47,8 @@ class Connection:
     """When its first node, or that of its pod, has lost power."""
     replaceable_since: float = inf
     """Since when it is lost, and a new connection could succeed."""
+    dropped_since: float = inf
+    """Since when it is lost, and Kubernetes has dropped its pod."""
 
     def __str__(self) -> str:
         habit = "busy" if self.keeps_sending else "idle"
@@ -145,6 +147,8 @@ class Connections:
             elif each.keeps_sending and each.target is Target.VIP:
                 self._send(each, "its own packet")
             if each.lost:
+                if each.pod not in self._world.kubernetes.view.pods:
+                    each.dropped_since = min(each.dropped_since, self._world.now)
                 is_replaceable = self._is_replaceable(each)
                 each.replaceable_since = (
                     min(each.replaceable_since, self._world.now) if is_replaceable else inf

@@ -16,7 +16,7 @@ class Rule(NamedTuple):
     """When Crier may end a connection whose node is unreachable, and when it must."""
 
     needs_dropped_pod: bool
-    """True if it may do so only after Kubernetes has dropped the pod."""
+    """True if it may do so only after Kubernetes has dropped the pod.  The limits count from then."""
     plain_limit: float
     """Seconds beyond the wait within which it must, if one of three or more nodes fails, and nothing else."""
     limit: float
@@ -25,7 +25,7 @@ class Rule(NamedTuple):
 
 RULES: Final = {
     Target.VIP: Rule(needs_dropped_pod=False, plain_limit=5.0, limit=75.0),
-    Target.CLUSTER_IP: Rule(needs_dropped_pod=False, plain_limit=5.0, limit=75.0),
+    Target.CLUSTER_IP: Rule(needs_dropped_pod=True, plain_limit=5.0, limit=75.0),
 }
 TOLERANCE: Final = 0.5
 """Seconds by which a speaker may overestimate a silence, because it notices the node's return later."""
@@ -68,7 +68,8 @@ def no_client_hangs(world: World) -> Iterator[str]:
             if excuses.lacks_proof(world, decider):
                 each.replaceable_since = inf
             since = max(each.replaceable_since, excuses.find_end_of_boot(world, each))
-            rule, seconds = RULES[each.target], world.now - since
+            rule = RULES[each.target]
+            seconds = world.now - (max(since, each.dropped_since) if rule.needs_dropped_pod else since)
             limit = world.site.wait + (rule.plain_limit if is_plain else rule.limit)
             if seconds > limit and not any(excuse(world, each) for excuse in excuses.FOR_HANGING_CLIENTS):
                 yield f"{each} hangs, although a new one could have succeeded for {seconds:.0f} s"

@@ -15,6 +15,7 @@ FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 STORIES = {
     "a node dies": Story(Site(), (Event(8, Kind.POWER_OFF, 60, (1,), delay=5),)),
     "a node pauses": Story(Site(), (Event(8, Kind.PAUSE, 3.5, (1,)),)),
+    "a node pauses for longer than the wait": Story(Site(), (Event(8, Kind.PAUSE, 35, (1,)),)),
     "the switch reboots": Story(Site(), (Event(8, Kind.SWITCH_REBOOT, 12),)),
     "the switch reboots beside other guests": Story(
         Site(has_guests=True), (Event(8, Kind.SWITCH_REBOOT, 12),)

@@ -209,6 +209,35 @@ async def test_the_rules_follow_a_cluster_ip_service(cluster, kernel, flags, exp
         await until(lambda: list_elements(kernel, "backends") is None)
 
 
+@pytest.mark.parametrize("is_early", [False, True])
+async def test_flows_to_a_cluster_ip_wait_for_kubernetes_and_the_event_says_so(cluster, kernel, is_early):
+    metadata = {"name": "db", "labels": {SERVICE_LABEL: "db"}}
+    for kind, body in (
+        (resources.SERVICES, {"spec": {"ports": [{"port": 80}]}}),
+        (resources.ENDPOINT_SLICES, {"addressType": "IPv4"}),
+    ):
+        await cluster.api.create(kind, {"metadata": metadata, **body}, namespace="default")
+    async with after_each_input(cluster, f"--early-resets-in-cluster={str(is_early).lower()}") as speaker:
+        await set_pods(cluster, PODS, "db")
+        await report(speaker, SILENT)
+        await trio.sleep(5)
+        await report(speaker, DEAD)
+        await trio.sleep(45)
+        assert bool(list_elements(kernel, "dead")) == is_early
+        await set_pods(cluster, PODS[:1], "db")
+        await trio.sleep(1)
+        (detours,) = kernel.apply.call_args.args
+        assert [each.dead for each in detours.values()] == [{DEAD_POD}]
+        assert (await read_status(speaker))["detour"]["early_resets"] == is_early
+    (message,) = (
+        each["message"]
+        for each in await cluster.list_objects(resources.EVENTS)
+        if each["reason"] == "PodsAvoided"
+    )
+    assert "after 5 s for VIPs" in message
+    assert ("once Kubernetes drops the pod for ClusterIPs" in message) != is_early
+
+
 async def test_the_rules_stay_until_kube_proxy_has_followed_the_slices(cluster, kernel):
     async with after_each_input(cluster) as speaker:
         await set_pods(cluster, PODS)
@@ -236,7 +265,7 @@ async def test_flows_end_when_the_node_is_dead_unless_the_pod_is_heard(cluster, 
         await report(speaker, DEAD)
         await trio.sleep(0.1)
         (detours,) = kernel.apply.call_args.args
-        assert {each.dead for each in detours.values()} == {frozenset(() if is_alive else [DEAD_POD])}
+        assert {pod for each in detours.values() for pod in each.dead} == (set() if is_alive else {DEAD_POD})
         assert bool(list_elements(kernel, "dead")) != is_alive
 
 

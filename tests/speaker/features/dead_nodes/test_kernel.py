@@ -142,14 +142,16 @@ class Network:
             return netns.inside(self.node, lambda: trio.run(work, *arguments))
 
     def avoid(self, *dead, phase=Phase.SILENT, config=None, moves_flows=False, **spec):
-        """Write the rules for the nodes of these pods."""
+        """Write the rules for the nodes of these pods, as with --early-resets-in-cluster."""
         pods = [pod(host(self.vip, 2, number), f"node-{number}") for number in (3, 4, 5)]
         proxy, proxy_pods = ingress(pod(host(self.vip, 1, PROXY_POD), "node-1"))
         slices = [endpoint_slice(pods, ports=[{**each, "port": 8080} for each in PORTS]), proxy_pods]
         services = [service(vips=[self.vip], ports=PORTS, clusterIPs=[self.cluster_ip], **spec), proxy]
         planned = None
         for each in (Phase.SILENT, phase):
-            planned = plan(services, slices, {f"node-{number}": each for number in dead}, planned)
+            planned = plan(
+                services, slices, {f"node-{number}": each for number in dead}, planned, early_resets=True
+            )
         config = ProxyConfig(**{"masquerade_mark": MARK, "cluster_cidrs": POD_RANGES, **(config or {})})
         self.on_node(self.kernel.write, planned, rules.Node(config, POD_RANGES))
         self.detours = planned.detours
@@ -293,6 +295,16 @@ def test_the_flows_of_a_dead_pod_end_also_if_they_are_idle(network):
     for connection, server in zip((direct, healthy), servers, strict=True):
         connection.send(b"?")
         assert server.recv(9) == b"?"
+
+
+def test_only_a_proxys_connection_to_a_pod_without_a_substitute_ends_and_no_new_one_is_redirected(network):
+    pooled, direct = (network.open_flow(TCP, each, network.dead_pod, 8080) for each in (PROXY_POD, POD))
+    servers = [network.receive(each) and network.accepted for each in (pooled, direct)]
+    network.avoid(3, phase=Phase.DEAD, moves_flows=True, sessionAffinity="ClientIP")
+    assert_reset(pooled)
+    direct.send(b"?")
+    assert servers[1].recv(9) == b"?"
+    assert not any(f"dnat {each}" in network.list_rules().partition("crier-test")[2] for each in ("ip", "to"))
 
 
 def test_a_waiting_syn_gets_no_reset_but_its_detour(network):

@@ -108,6 +108,25 @@ def test_open_flows_end_only_for_a_dead_node(phase):
     assert planned.watched == dict.fromkeys(packed("10.0.3.2", "172.30.0.3"), "node-3")
 
 
+@pytest.mark.parametrize(
+    ("phase", "is_dropped", "early_resets", "ends"),
+    [
+        (Phase.DEAD, False, False, False),
+        (Phase.DEAD, True, False, True),
+        (Phase.DEAD, False, True, True),
+        (Phase.REBOOTED, False, False, True),
+        *((each, True, True, False) for each in (HUNG, SILENT, Phase.BOOTING, Phase.RETURNED)),
+    ],
+)
+def test_flows_to_a_cluster_ip_end_only_when_kubernetes_agrees(phase, is_dropped, early_resets, ends):
+    services, before = [service(clusterIPs=[CLUSTER_IP])], [endpoint_slice(pods_on(1, 3))]
+    slices = [endpoint_slice(pods_on(1))] if is_dropped else before
+    planned = plan(services, slices, {"node-3": phase}, plan(services, before), early_resets=early_resets)
+    assert backends(planned, frontend(CLUSTER_IP)) == ["10.0.1.1 8080"]
+    assert planned.detours[frontend(CLUSTER_IP)].dead == (packed("10.0.3.2") if ends else set())
+    assert bool(planned.detours[frontend()].dead) == (phase in (Phase.DEAD, Phase.REBOOTED))
+
+
 def test_a_primary_keeps_the_connections_of_its_own_service():
     services = [internal("primary", "10.96.0.1"), internal("replicas", "10.96.0.2")]
     slices = [endpoint_slice(pods_on(3), "primary"), endpoint_slice(pods_on(3, 1), "replicas")]

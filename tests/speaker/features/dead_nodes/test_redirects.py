@@ -5,6 +5,7 @@ from ipaddress import ip_network
 
 import pytest
 
+from speaker.features.dead_nodes.plan import Detour, Kind
 from speaker.features.dead_nodes.timeline import Phase
 from tests.speaker.features.dead_nodes.builders import (
     CLUSTER_IP,
@@ -98,6 +99,40 @@ def test_a_pod_that_a_headless_service_lists_is_never_replaced(ports):
     assert planned.detours.keys() == {frontend(CLUSTER_IP)}
     dropped = [PROXY_PODS, endpoint_slice(PODS[:2]), endpoint_slice(PODS[:2], "shards", ports)]
     assert not plan(services, dropped, phases, planned).list_redirected(), "nor after its removal"
+
+
+@pytest.mark.parametrize(
+    "services",
+    [[HEADLESS], [HEADLESS, internal()], [internal(sessionAffinity="ClientIP")]],
+    ids=["headless", "both", "affinity"],
+)
+@pytest.mark.parametrize(
+    ("pods", "more", "ends"),
+    [
+        (PODS, {}, False),
+        (PODS, {"early_resets": True}, True),
+        (PODS[:2], {}, True),
+        (PODS[:2], {"living": packed("10.0.3.3")}, False),
+        ([], {}, False),  # no new connection could succeed
+        ([*PODS[:2], pod("10.0.3.3", "node-2")], {}, False),
+    ],
+)
+def test_connections_to_a_pod_without_a_substitute_end_when_kubernetes_agrees(services, pods, more, ends):
+    def follow(pods, phase, earlier, **more):
+        slices = [PROXY_PODS, *(endpoint_slice(pods, each.name) for each in services)]
+        return plan([PROXY, *services], slices, {"node-3": phase}, earlier, **more)
+
+    planned = follow(pods, Phase.DEAD, follow(PODS, Phase.SILENT, None), **more)
+    ending = Detour(Kind.POD, (), frozenset(), frozenset(packed("10.0.3.3")), (ip_network("10.0.1.80"),))
+    assert planned.detours.get(TO_DEAD_POD) == (ending if ends else None)
+    assert not planned.list_redirected()
+
+
+def test_one_service_that_drops_the_pod_is_enough_because_a_headless_one_may_publish_unready_pods():
+    services, shards = [*SERVICES, HEADLESS], endpoint_slice(PODS, "shards")
+    planned = later_plan(services, [*SLICES, shards], Phase.DEAD)
+    planned = plan(services, [PROXY_PODS, endpoint_slice(PODS[:2]), shards], {"node-3": Phase.DEAD}, planned)
+    assert planned.detours[TO_DEAD_POD].dead == packed("10.0.3.3")
 
 
 def test_a_dead_pod_has_one_substitute_on_all_nodes_and_the_dead_pods_are_spread():
