@@ -144,6 +144,10 @@ class _Outlook:
         documents = self._cluster.speaker_reports.values()
         detection = max(each.dataplane.failover_time_in_use for each in documents)
         wait = max(each.connection_wait for each in self._settings.values())
+        hosts = self._cluster.host_reports.values()
+        lacks_gateway = len(documents) == 2 and any(
+            set(each.has_gateway.values()) == {False} for each in hosts
+        )
         early_resets = all(each.early_resets for each in self._settings.values())
         ends = describe_ends(wait, in_cluster=in_cluster, early_resets=early_resets)
         targets = "VIPs and ClusterIPs" if in_cluster else "VIPs"
@@ -151,6 +155,8 @@ class _Outlook:
             f"new connections to {targets} would avoid a dead node's pods after about "
             f"{max(0.1, round(detection, 1)):g} s; open ones would end {ends}"
         )
+        if lacks_gateway:
+            text += "; but two nodes without a working default gateway need at least 40 s more"
         if in_cluster:
             text += f"; {self._name_proxies()}"
         if any(each.bgp for each in documents):

@@ -69,6 +69,15 @@ def test_a_healthy_cluster_gets_one_line_with_the_times():
     assert "bgp-failover" in describe(change_documents(current(), bgp=(ESTABLISHED,)))[0][1]
 
 
+@pytest.mark.parametrize(
+    ("size", "has_gateway", "is_slower"), [(2, False, True), (2, True, False), (3, False, False)]
+)
+def test_that_line_says_that_two_nodes_need_a_gateway(size, has_gateway, is_slower):
+    state = current(hosts={"has_gateway": {"IPv4": has_gateway, "IPv6": False}})
+    speakers = [each for each in state.speakers if each.node in NODES[:size]]
+    assert ("40 s more" in describe(replace(state, speakers=tuple(speakers)))[0][1]) == is_slower
+
+
 def test_that_line_names_the_proxies_or_says_that_there_is_none():
     assert "; no Service counts as a proxy" in describe(current())[0][1]
     proxy = with_web(current(), labels={"app.kubernetes.io/name": "rke2-traefik"})
