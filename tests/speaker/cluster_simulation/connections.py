@@ -49,6 +49,7 @@ class Connection:
     """Since when it is lost, and a new connection could succeed."""
     dropped_since: float = inf
     """Since when it is lost, and Kubernetes has dropped its pod."""
+    reset_by: str = ""
 
     def __str__(self) -> str:
         habit = "busy" if self.keeps_sending else "idle"
@@ -143,7 +144,7 @@ class Connections:
             first = each.first_node
             is_dead = first in dead and each.pod.address.packed in dead[first].get(each.address, ())
             if is_dead and first not in each.lost and self._reaches_first_node(each):
-                self._reset(each, f"the detour of {first}")
+                self._reset(each, first, f"the detour of {first}")
             elif each.keeps_sending and each.target is Target.VIP:
                 self._send(each, "its own packet")
             if each.lost:
@@ -178,7 +179,7 @@ class Connections:
         # A search for the flow ends at a silent node, which drops the packet.
         may_be_found = first in machine.paths and not (is_lost and world.reaches(owner, first))
         if not may_be_found and not machine.has_silent_path:
-            self._reset(connection, f"{owner}, after {cause}")
+            self._reset(connection, owner, f"{owner}, after {cause}")
 
     def _is_replaceable(self, connection: Connection) -> bool:
         service = connection.pod.service
@@ -190,7 +191,8 @@ class Connections:
         pods = (pod for pod in self._world.kubernetes.view.pods if pod.service == service)
         return any(self._can_connect(first, pod, connection.target) for pod in pods)
 
-    def _reset(self, connection: Connection, cause: str) -> None:
+    def _reset(self, connection: Connection, node: str, cause: str) -> None:
+        connection.reset_by = node
         del self.open[connection.port]
         self.resets.append((connection, cause))
         self._world.trace(f"{connection} is reset by {cause}")

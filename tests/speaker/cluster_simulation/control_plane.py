@@ -318,7 +318,7 @@ class Persistence:
         if (known := {self._names[each.node] for each in machine.state_file}) != machine.paths:
             self._world.trace(f"{self._plane.name} has paths to {sorted(known)}")
         machine.paths, machine.has_silent_path = known, paths.count_up_and_silent()[1] > 0
-        machine.former_paths |= known
+        machine.met_at = dict.fromkeys(known, self._world.now) | machine.met_at
         if (nodes := paths.find_nodes_without_path()) != self._without_path:
             self._without_path, speaker = nodes, self._plane.speaker
             self._world.perform(speaker, speaker.core.set_peers_without_path(nodes))

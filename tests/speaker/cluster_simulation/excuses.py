@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from speaker.dataplane.ownership.pauses import MAX_PAUSES
-from speaker.dataplane.peers.roll_call import SPLIT_TIME
 from tests.speaker.cluster_simulation.connections import Connection, Target
 from tests.speaker.cluster_simulation.stories import Kind
-from tests.speaker.cluster_simulation.world import World
+from tests.speaker.cluster_simulation.world import STEP, World
 
 SHARING_TIME: Final = 3.0
 """Seconds that a node needs to tell its backups of a connection, and a new speaker to meet its peers."""
 NOTICE_TIME: Final = 1.0
 """Seconds that a speaker may need to notice a silence."""
+SPLIT_TIME: Final = 40.0
+"""Seconds for which a speaker without a majority waits."""
+WATCHERS: Final = 3
+_WITHOUT_DATA_PLANE: Final = {Kind.PAUSE, Kind.HANG, Kind.POWER_OFF, Kind.UPGRADE, Kind.CRASH}
 
 
 def _lacked_speaker(world: World, name: str, begin: float, end: float) -> bool:
@@ -34,9 +38,8 @@ def owner_has_not_met_the_first_node(world: World, connection: Connection) -> bo
     """Apply connections.md: "A node that has booted finds the connections only of nodes that it has reached
     since."
     """
-    owner = world.connections.owners[connection.pod.service]
-    known = {owner, *world.machines[owner].former_paths}
-    return connection.target is Target.VIP and connection.first_node not in known
+    met_at = world.machines[connection.reset_by].met_at.get(connection.first_node, inf)
+    return connection.reset_by != connection.first_node and met_at >= world.now - STEP
 
 
 def waits_without_persistence(world: World, connection: Connection) -> bool:
@@ -75,13 +78,27 @@ def dead_node_had_no_speaker(world: World, connection: Connection) -> bool:
 
 
 def missed_the_whole_silence(world: World, connection: Connection) -> bool:
-    """Apply failover.md: so is "a node that has itself paused or hung while the other one was off"."""
+    """Apply failover.md: so is "a node that has missed the other one's whole reboot, because it had paused
+    itself, or all watchers had failed".
+    """
     first, lost_at = int(connection.first_node[1:]), connection.lost.get(connection.pod.node)
-    stalls = (
-        each for each in world.story.events if each.kind in (Kind.PAUSE, Kind.HANG) and first in each.nodes
-    )
-    return lost_at is not None and any(
-        each.at <= lost_at + NOTICE_TIME and lost_at <= each.end for each in stalls
+    if lost_at is None:
+        return False
+    events = [each for each in world.story.events if each.at <= lost_at + NOTICE_TIME and lost_at <= each.end]
+    has_stalled = any(each.kind in (Kind.PAUSE, Kind.HANG) and first in each.nodes for each in events)
+    failed = {node for each in events for node in each.nodes}
+    return has_stalled or len(failed) > WATCHERS
+
+
+def missed_the_outage(world: World, connection: Connection) -> bool:
+    """Apply failover.md: a speaker waits for late ports after it "has seen an outage of at least 2 s"."""
+    node, events = int(connection.reset_by[1:]), world.story.events
+    outages = [each for each in events if each.kind is Kind.SWITCH_REBOOT and each.delay]
+    stalls = [each for each in events if each.kind in _WITHOUT_DATA_PLANE and node in each.nodes]
+    return any(
+        stall.at < outage.at + outage.seconds and outage.at < stall.end
+        for outage in outages
+        for stall in stalls
     )
 
 
@@ -137,7 +154,12 @@ def node_was_not_ready(world: World) -> bool:
     return world.kubernetes.has_given_up_node
 
 
-FOR_RESETS: Final = (moved_without_persistence, owner_has_not_met_the_first_node, pair_has_no_gateway)
+FOR_RESETS: Final = (
+    moved_without_persistence,
+    owner_has_not_met_the_first_node,
+    missed_the_outage,
+    pair_has_no_gateway,
+)
 FOR_HANGING_CLIENTS: Final = (
     waits_without_persistence,
     connected_just_before_the_death,

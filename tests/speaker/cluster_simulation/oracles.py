@@ -48,6 +48,18 @@ def no_needless_reset(world: World) -> Iterator[str]:
             yield f"{connection} was reset by {cause}, but its pod is still ready"
 
 
+def a_minority_waits(world: World) -> Iterator[str]:
+    """Check that a node without a majority ends nothing for 40 s, if no node has died before."""
+    if len(world.story.events) != 1 or world.site.size < 3 or not world.site.has_persistence:
+        return
+    (event,) = world.story.events
+    for connection, cause in (
+        world.connections.resets if world.now < event.at + min(event.seconds, excuses.SPLIT_TIME) else ()
+    ):
+        if 2 * sum(world.reaches(connection.reset_by, name) for name in world.names) <= world.site.size:
+            yield f"{connection} was reset by {cause}, which has no majority"
+
+
 def list_hanging(world: World) -> list[Connection]:
     """Return the lost connections whose clients must still learn of that."""
     lost = (each for each in world.connections.open.values() if each.lost)

@@ -46,6 +46,7 @@ def _find_failures(world: World) -> Iterator[Failure]:
     while world.now < min(busy_at + MIN_REST, end + MAX_AFTERMATH):
         world.step()
         yield from ask(oracles.no_needless_reset)
+        yield from ask(oracles.a_minority_waits)
         world.connections.resets.clear()
         yield from ask(oracles.no_client_hangs)
         yield from ask(oracles.no_working_node_is_silent)

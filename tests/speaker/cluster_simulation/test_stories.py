@@ -36,6 +36,8 @@ STORIES = {
     "the only pod returns late": Story(
         Site(pod_start=70, services=((1,),)), (Event(8, Kind.POWER_OFF, 15, (1,), delay=5),)
     ),
+    "half of the nodes die": Story(Site(size=4), (Event(8, Kind.POWER_OFF, 130, (1, 2), delay=5),)),
+    "the network splits evenly": Story(Site(size=4), (Event(8, Kind.SPLIT, 20, (1, 2)),)),
     "a node hangs": Story(Site(), (Event(8, Kind.HANG, 12, (1,)),)),
     "a node returns without its speaker": Story(Site(), (Event(8, Kind.POWER_OFF, 15, (1,), delay=160),)),
 }

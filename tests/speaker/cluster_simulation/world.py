@@ -66,8 +66,8 @@ class Machine:
     has_program: bool = False
     """True if the BPF program of connection persistence is attached.  The next fields are its maps."""
     paths: set[str] = field(default_factory=set)
-    former_paths: set[str] = field(default_factory=set)
-    """The nodes to which it has had a path since its boot."""
+    met_at: dict[str, float] = field(default_factory=dict)
+    """When it has first had a path to each node since its boot."""
     has_silent_path: bool = False
     added_flows: int = 0
     state_file: tuple[Any, ...] = ()
@@ -292,7 +292,7 @@ class World(SpeakerSimulation):
         machine.power_faults += 1
         machine.speaker_started_at = inf
         machine.has_kubelet = machine.has_program = machine.has_silent_path = False
-        machine.paths, machine.former_paths, machine.state_file = set(), set(), ()
+        machine.paths, machine.met_at, machine.state_file = set(), {}, ()
         machine.frozen_until = machine.paused_until = self.hosts[name].paused_until = 0.0
         self.port_errors |= {(name, port): ConnectionRefusedError() for port in KUBELET_PORTS}
         self._end_control_plane(machine)
