@@ -6,7 +6,7 @@ outlasts the outage, or if the node turns out to have rebooted.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from math import inf
@@ -93,13 +93,8 @@ class Silences:
         self._absences, known = frozenset(members.absences), set(self._silences)
         for absence in changed:
             self._follow(absence, members.silence_ages.get(absence.node, 0.0), now)
-        for peer in filter(_is_back, peers):
-            if (silence := self._silences.get(peer.name)) and silence.is_resumed:
-                self._finish(self._silences.pop(peer.name), "", now)
-        silent = {name for name, each in self._silences.items() if each.back_at == inf}
-        if len(peers) > 1 and all(each.name in silent for each in peers):
-            for silence in self._silences.values():
-                silence.was_total = True
+        self._end_resumed(peers, now)
+        self._note_total_silence(peers)
         self._follow_own_network(now, is_connected=members.own_side is not OwnSide.CUT_OFF)
         return sorted(self._silences.keys() - known)
 
@@ -117,6 +112,18 @@ class Silences:
             silence.back_at = inf
         elif absence.state is not NodeState.STOPPING:
             silence.back_at = min(silence.back_at, now)
+
+    def _end_resumed(self, peers: Iterable[MemberStatus], now: float) -> None:
+        """End the silences for which the data plane has no absence, once their nodes are back."""
+        for peer in filter(_is_back, peers):
+            if (silence := self._silences.get(peer.name)) and silence.is_resumed:
+                self._finish(self._silences.pop(peer.name), "", now)
+
+    def _note_total_silence(self, peers: Collection[MemberStatus]) -> None:
+        silent = {name for name, each in self._silences.items() if each.back_at == inf}
+        if len(peers) > 1 and all(each.name in silent for each in peers):
+            for silence in self._silences.values():
+                silence.was_total = True
 
     def _follow_own_network(self, now: float, *, is_connected: bool) -> None:
         if is_connected:
