@@ -87,7 +87,7 @@ class Network:
         self._voters = self.working or self._voters
         for number, name in enumerate(self._names):
             is_reached = name in running and all(self.connects(name, other) for other in self.working)
-            is_late = name in running and self._is_late(number)
+            is_late = name in running and self._is_late(number, down_before=outage_ended_at)
             is_excused = is_late and now < outage_ended_at + LATE_PORT_TIME
             self._record(name, now, is_absent=bool(self.working) and not is_reached and not is_excused)
 
@@ -100,11 +100,13 @@ class Network:
     def _shares_host(self, node: int, event: Event) -> bool:
         return self._site.find_host(node) in map(self._site.find_host, event.nodes)
 
-    def _is_late(self, node: int) -> bool:
+    def _is_late(self, node: int, down_before: float = inf) -> bool:
+        """Return whether the node's port is late after a reboot of its switch that began before that time."""
         switch = self._site.find_switch(node)
         return any(
             event.switch % self._site.switches == switch and self._shares_host(node, event)
             for event in self.late_ports
+            if event.at < down_before
         )
 
     def _find_segment(self, node: int) -> Hashable:
