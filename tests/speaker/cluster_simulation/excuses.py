@@ -35,11 +35,12 @@ def moved_without_persistence(world: World, connection: Connection) -> bool:
 
 
 def owner_has_not_met_the_first_node(world: World, connection: Connection) -> bool:
-    """Apply connections.md: "A node that has booted finds the connections only of nodes that it has reached
+    """Apply connections.md: "After a boot, a node shares connections only with the nodes that it has reached
     since."
     """
-    met_at = world.machines[connection.reset_by].met_at.get(connection.first_node, inf)
-    return connection.reset_by != connection.first_node and met_at >= world.now - STEP
+    owner, first = connection.reset_by, connection.first_node
+    met_at = max(world.machines[owner].met_at.get(first, inf), world.machines[first].met_at.get(owner, inf))
+    return owner != first and met_at >= world.now - STEP
 
 
 def waits_without_persistence(world: World, connection: Connection) -> bool:
