@@ -34,6 +34,8 @@ FIRST_ROUND_DELAY: Final = 0.25
 """Seconds from a change to the next round, so that no ping delays a takeover.  No wait is shorter."""
 REPLY_TIME: Final = 0.01
 """Seconds from the pings of a round to the count.  Later replies count before the next round."""
+MAX_LATENESS: Final = 2.0
+"""Seconds by which a round must be late for this speaker to count as having paused."""
 PING_INTERVAL: Final = 1.0
 MAX_DETECTION_TIME: Final = 0.1
 """Seconds of a silence that count before gossip has reported it.  After an own pause, more would be wrong."""
@@ -162,6 +164,8 @@ class Absences:
         if now < self._due_at:
             self._review_outdated(now)
             return []
+        if now > self._due_at + MAX_LATENESS:
+            self.roll_call.note_pause(now)
         is_any_node_silent = any(
             node.state is NodeState.SILENT and not node.replies for node in self._nodes.values()
         )

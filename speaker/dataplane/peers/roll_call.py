@@ -35,8 +35,6 @@ from speaker.ipc.connectivity import find_majority
 ROUND_INTERVAL: Final = 0.5
 OUTAGE_TIME: Final = 1.4
 """Seconds for which a reply counts."""
-MAX_GAP: Final = 2.5
-"""Seconds between two rounds from which this speaker counts as having paused.  All clocks start again."""
 SPLIT_TIME: Final = 40.0
 """Seconds for which a speaker in doubt waits.  Kubernetes gives a node up after about as long."""
 MAX_GATEWAYS: Final = 2
@@ -88,12 +86,14 @@ class RollCall:
         """Apply the default gateways.  The last ones stay, because DHCP removes the route in an outage."""
         self._gateways = gateways[:MAX_GATEWAYS] or self._gateways
 
+    def note_pause(self, now: float) -> None:
+        """Start all clocks again, because this speaker has not been running."""
+        self.connected_since = max(self.connected_since, now)
+
     def begin_round(self, voters: Collection[bytes], now: float) -> None:
         """Choose whom to ask.  `voters`: the addresses of all other nodes that are not known to be dead."""
         if now > self.asked_at + 2 * ROUND_INTERVAL:  # the first round, or this process was not running
             self._listening_since = now
-        if -inf < self.asked_at < now - MAX_GAP:
-            self.connected_since = max(self.connected_since, now)
         kept = {address for address in self.sample if address in voters}
         others = sorted(address for address in voters if address not in kept)
         self.sample = sorted(kept) + self._rng.sample(others, min(len(others), SAMPLE_SIZE - len(kept)))

@@ -178,10 +178,11 @@ def test_a_lost_interface_has_the_same_clock(seconds, is_overdue):
     assert (lan.states[0], lan.absences.find("n0").is_overdue) == (UNPLUGGED, is_overdue)
 
 
-def test_a_pause_of_this_speaker_is_no_silence_of_another_node():
+@pytest.mark.parametrize("delay", [0.2, 1], ids=["before the first round", "between two rounds"])
+def test_a_pause_of_this_speaker_is_no_silence_of_another_node(delay):
     lan = Cluster()
     lan.power_off("n0")
-    lan.run(1)
+    lan.run(delay)
     lan.freeze("n1", 30)
     assert lan.measure_until(DEAD) > 30 + CONNECTION_WAIT
 
