@@ -51,6 +51,7 @@ class NodeState(Enum):
     """It is dead, and its Node is deleted."""
 
 
+DEAD_STATES: Final = {NodeState.DEAD, NodeState.REMOVED}
 ENDED_STATES: Final = {NodeState.RETURNED, NodeState.REBOOTED, NodeState.UNWATCHED, NodeState.REMOVED}
 
 

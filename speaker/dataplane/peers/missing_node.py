@@ -32,7 +32,7 @@ from msgspec.structs import replace
 from speaker.dataplane.l2.carrier import SETTLE_TIME
 from speaker.dataplane.peers.roll_call import RollCall
 from speaker.dataplane.peers.view import PeerView
-from speaker.ipc.absences import ENDED_STATES, Absence, NodeState
+from speaker.ipc.absences import DEAD_STATES, ENDED_STATES, Absence, NodeState
 from speaker.ipc.messages import AbsentNodes
 
 QUIET_TIME: Final = 2.5
@@ -131,7 +131,7 @@ class MissingNode(Struct):
         self._enter(self._choose_state(view, kubernetes, now), now)
         if self.state is NodeState.RETURNING:
             self.failed_before = view.unable.get(name, frozenset())
-        if self.state in (NodeState.DEAD, NodeState.REMOVED) or self.clock.has_run_out(self.fault_since):
+        if self.state in DEAD_STATES or self.clock.has_run_out(self.fault_since):
             self.absence = replace(self.absence, is_overdue=True)
 
     def _choose_state(self, view: PeerView, kubernetes: AbsentNodes, now: float) -> NodeState:

@@ -19,7 +19,7 @@ from enum import Enum, auto
 from math import inf
 from typing import Final, NamedTuple
 
-from speaker.ipc.absences import Absence, NodeState
+from speaker.ipc.absences import DEAD_STATES, Absence, NodeState
 
 PROBE_INTERVAL: Final = 1.0
 MIN_LOST_PROBES: Final = 2
@@ -92,8 +92,7 @@ _PHASES: Final = {
     NodeState.RETURNING: Phase.RETURNED,
 }
 """The phase for each state, until the probes have confirmed a death.  In the other states, a node works."""
-_DEAD: Final = {NodeState.DEAD, NodeState.REMOVED}
-_STAYS_DEAD: Final = {*_DEAD, NodeState.SILENT, NodeState.REPLYING, NodeState.RETURNING}
+_STAYS_DEAD: Final = {*DEAD_STATES, NodeState.SILENT, NodeState.REPLYING, NodeState.RETURNING}
 
 
 @dataclass(slots=True)
@@ -183,7 +182,7 @@ class Timeline:
         }
         phases = {}
         for name, gone in self._gone.items():
-            if gone.state in _DEAD and gone.count_lost_probes(now) >= MIN_LOST_PROBES:
+            if gone.state in DEAD_STATES and gone.count_lost_probes(now) >= MIN_LOST_PROBES:
                 gone.is_given_up = True
                 self.living.pop(name, None)
             phases[name] = Phase.DEAD if gone.is_given_up else _PHASES[gone.state]

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from crier.kube.model.incidents import MAX_WITNESSES, Cause, Connections, Incident, Kind, Takeover
 from speaker.features.incidents.journal import SHORT_TIME, Journal
-from speaker.ipc.absences import Absence, NodeState, OwnSide
+from speaker.ipc.absences import DEAD_STATES, Absence, NodeState, OwnSide
 from speaker.ipc.messages import Members, MemberStatus
 
 MIN_SILENCE: Final = 1.0
@@ -29,13 +29,7 @@ MAX_HANG_DETECTION_TIME: Final = 6.0
 REJOIN_TIME: Final = 5.0
 """Seconds after an outage of the own network within which the peers are heard again."""
 
-_OUT_OF_SERVICE: Final = {
-    NodeState.HUNG,
-    NodeState.SILENT,
-    NodeState.DEAD,
-    NodeState.REPLYING,
-    NodeState.REMOVED,
-}
+_OUT_OF_SERVICE: Final = {NodeState.HUNG, NodeState.SILENT, *DEAD_STATES, NodeState.REPLYING}
 """The states that are an incident.  STOPPING is mostly planned, and neither begins nor ends one."""
 _CAUSES: Final = {NodeState.RETURNED: Cause.PAUSE, NodeState.REBOOTED: Cause.REBOOT, NodeState.UNWATCHED: ""}
 """The states that end an incident, each with its cause."""

@@ -37,7 +37,7 @@ from speaker.features.persistence.kernel.layout import Bound, Order, Peer, PeerK
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.state_file import KnownPath
 from speaker.features.persistence.path_state import RETRY_INTERVAL, PathState, Schedule
-from speaker.ipc.absences import Absence, NodeState, OwnSide
+from speaker.ipc.absences import DEAD_STATES, Absence, NodeState, OwnSide
 from speaker.ipc.messages import LanLink, MemberStatus
 
 MAX_ASKED: Final = int(Bound.MAX_ASKED)
@@ -70,7 +70,7 @@ _MAX_QUICK_SEARCHES: Final = 7
 """Number of attempts to find a path that take about 3 s."""
 _REPLY_TIMEOUT: Final = 2.0
 """Seconds after which a reply no longer counts."""
-_SILENT: Final = {NodeState.SILENT, NodeState.DEAD, NodeState.REMOVED}
+_SILENT: Final = {NodeState.SILENT, *DEAD_STATES}
 _VIRTUAL_ROUTERS: Final = (bytes.fromhex("00005e0001"), bytes.fromhex("00005e0002"))
 """The beginnings of the MAC addresses of VRRP and CARP (RFC 9568, section 7.3)."""
 
@@ -381,13 +381,10 @@ class Paths:
 
     def _find_wait(self, node: bytes) -> float:
         """Return the seconds of silence after which the path to a node is dead."""
-        match self._states.get(node):
-            case NodeState.SILENT:
-                return math.inf
-            case NodeState.DEAD | NodeState.REMOVED:
-                return min(self._dead_after, VETO_TIME)
-            case _:
-                return self._dead_after
+        state = self._states.get(node)
+        if state is NodeState.SILENT:
+            return math.inf
+        return min(self._dead_after, VETO_TIME) if state in DEAD_STATES else self._dead_after
 
     def _test_service(self, index: int, ports: Sequence[Port], path: PathState, now: float) -> Probe:
         """Return the next test SYN.  After too many misses, the peer no longer serves."""

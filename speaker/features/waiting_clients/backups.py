@@ -18,7 +18,7 @@ from crier.net.prompts import schedule_rounds
 from crier.ops.dicts import put_as_newest
 from speaker.features.waiting_clients import lists
 from speaker.features.waiting_clients.lists import MAX_CONNECTIONS, Clients, Request, Update, VipPort
-from speaker.ipc.absences import Absence, NodeState
+from speaker.ipc.absences import DEAD_STATES, Absence, NodeState
 from speaker.ipc.messages import MemberStatus
 
 PROMPT_DELAYS: Final = (0.3, 0.9, 1.5, 4.0, 10.0, 30.0, 60.0, 100.0)
@@ -27,7 +27,7 @@ later, Linux replies to one prompt in 0.5 s, and a BGP router may send the repli
 """
 MAX_NODES: Final = 8
 """Limit for the nodes whose lists are kept.  Usually they are two."""
-_SILENT: Final = {NodeState.SILENT, NodeState.DEAD, NodeState.REMOVED, NodeState.REPLYING}
+_SILENT: Final = {NodeState.SILENT, *DEAD_STATES, NodeState.REPLYING}
 """The states in which a node's pods are no use."""
 _WITH_SPEAKER: Final = {NodeState.UNPLUGGED, NodeState.RETURNING, NodeState.RETURNED, NodeState.REBOOTED}
 
