@@ -11,13 +11,14 @@ same IP address explain why one of them counts as dead.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.endpoints import report_node_pressures
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import DetourSettings
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command
 from crier.ops.text import short_list
 from crier.policy.authorities import describe_ends
@@ -111,12 +112,7 @@ def pods_are_avoided(survey: Survey) -> Iterator[Finding]:
     evidence = ["the speakers find the node silent, hanging or rebooting"]
     if services:
         evidence.append(f"it has pods of {short_list(services)}")
-    detours = [document.detour for document in avoiding.values()]
-    if in_cluster := all(each.in_cluster for each in detours):
-        evidence.append("this includes ClusterIPs, and soon the requests of ingress controllers")
-    wait = max((each.connection_wait for each in detours), default=0)
-    ends = describe_ends(wait, in_cluster=in_cluster, early_resets=all(each.early_resets for each in detours))
-    evidence.append(f"open flows end {ends}")
+    evidence += _describe_detours([document.detour for document in avoiding.values()])
     yield Finding(
         "warning",
         f"new connections{through} avoid the pods on {short_list(nodes)}",
@@ -125,6 +121,15 @@ def pods_are_avoided(survey: Survey) -> Iterator[Finding]:
         grade="seen",
         evidence="; ".join(evidence),
     )
+
+
+def _describe_detours(detours: Sequence[DetourSettings]) -> Iterator[str]:
+    """Yield what all of these speakers do with the flows to a gone node's pods."""
+    if in_cluster := all(each.in_cluster for each in detours):
+        yield "this includes ClusterIPs, and soon the requests of ingress controllers"
+    wait = max((each.connection_wait for each in detours), default=0)
+    ends = describe_ends(wait, in_cluster=in_cluster, early_resets=all(each.early_resets for each in detours))
+    yield f"open flows end {ends}"
 
 
 @check("pod-failover")
