@@ -37,7 +37,7 @@ from speaker.features.persistence.kernel.layout import FLOW_KEY
 from speaker.features.waiting_clients import lists
 from speaker.features.waiting_clients.backups import PROMPT_DELAYS, Backups
 from speaker.features.waiting_clients.sharing import Sharing
-from speaker.ipc.absences import Absence, NodeState
+from speaker.ipc.absences import Absence, NodeState, OwnSide
 from speaker.ipc.messages import MemberStatus
 from tests.speaker.controlplane import builders
 from tests.speaker.controlplane.bgp.builders import ad, peer
@@ -105,12 +105,12 @@ def measure_lists(count: int) -> dict[str, Cost]:
     def share_and_prompt() -> None:
         sharing, backups = Sharing("a"), Backups("b")
         sharing.handle_members(members, {"b"})
-        backups.handle_members(members, ())
+        backups.handle_members(members, (), OwnSide.CONNECTED)
         for first in range(0, count, count // 10):
             for _, update in sharing.end_scan(lists.scan(keys[first : first + count], sharing.begin_scan())):
                 decoded = lists.decode(lists.encode(update))
                 require(isinstance(decoded, lists.Update) and backups.handle_update(decoded), "it is refused")
-        backups.handle_members(members, [Absence("a", NodeState.DEAD, is_overdue=True)])
+        backups.handle_members(members, [Absence("a", NodeState.DEAD, is_overdue=True)], OwnSide.CONNECTED)
         backups.handle_pods({port: {"b"} for port in backups.list_waiting_ports()}, 5.0)
         due = backups.take_due(5.0 + PROMPT_DELAYS[0])
         replies = chain.from_iterable(map(lists.list_replies, due))  # like the speaker, this keeps none

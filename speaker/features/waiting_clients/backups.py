@@ -3,7 +3,8 @@
 The prompts begin when the data plane calls a silent node overdue or rebooted (`dataplane/peers/absences.py`),
 and the client's Service has a ready pod on a node that is not silent.
 
-If the node returns without a reboot, the prompts stop, because its remaining connections are healthy.
+If the node returns without a reboot, the prompts stop, because its remaining connections are healthy.  After
+an outage of this speaker's own network they begin again, because the outage may have swallowed them.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from crier.net.prompts import schedule_rounds
 from crier.ops.dicts import put_as_newest
 from speaker.features.waiting_clients import lists
 from speaker.features.waiting_clients.lists import MAX_CONNECTIONS, Clients, Request, Update, VipPort
-from speaker.ipc.absences import DEAD_STATES, Absence, NodeState
+from speaker.ipc.absences import DEAD_STATES, Absence, NodeState, OwnSide
 from speaker.ipc.messages import MemberStatus
 
 PROMPT_DELAYS: Final = (0.3, 0.9, 1.5, 4.0, 10.0, 30.0, 60.0, 100.0)
@@ -27,14 +28,14 @@ later, Linux replies to one prompt in 0.5 s, and a BGP router may send the repli
 """
 MAX_NODES: Final = 8
 """Limit for the nodes whose lists are kept.  Usually they are two."""
-_SILENT: Final = {NodeState.SILENT, *DEAD_STATES, NodeState.REPLYING}
+_WITHOUT_PODS: Final = {NodeState.SILENT, *DEAD_STATES, NodeState.REPLYING}
 """The states in which a node's pods are no use."""
 _WITH_SPEAKER: Final = {NodeState.UNPLUGGED, NodeState.RETURNING, NodeState.RETURNED, NodeState.REBOOTED}
 
 
 def _needs_prompts(absence: Absence) -> bool:
     """Return whether the connections that had entered through a node may be over."""
-    may_have_booted = absence.state in _SILENT or absence.state is NodeState.UNWATCHED
+    may_have_booted = absence.state in _WITHOUT_PODS or absence.state is NodeState.UNWATCHED
     return absence.state is NodeState.REBOOTED or (may_have_booted and absence.is_overdue)
 
 
@@ -52,6 +53,7 @@ class _Job:
     prompts_at: dict[VipPort, list[float]] = field(default_factory=dict)
     """The times of the remaining prompts.  A port is missing while its Service has no pod elsewhere."""
     counted: set[VipPort] = field(default_factory=set)
+    """The ports whose clients have had a prompt."""
 
     @property
     def is_suspended(self) -> bool:
@@ -65,6 +67,7 @@ class Backups:
         """`is_restarted`: an earlier control plane of this speaker may have had lists."""
         self._me, self._must_request_lists = me, is_restarted
         self._members: AbstractSet[str] = frozenset()
+        self._is_connected = True
         self._absences: dict[int, Absence] = {}
         self._copies: dict[str, dict[VipPort, bytes]] = {}
         self._jobs: dict[int, _Job] = {}
@@ -86,7 +89,7 @@ class Backups:
         return True
 
     def handle_members(
-        self, members: Sequence[MemberStatus], absences: Iterable[Absence]
+        self, members: Sequence[MemberStatus], absences: Iterable[Absence], own_side: OwnSide
     ) -> list[tuple[str, Request]]:
         """Apply the data plane's report.  Return the requests for the lists that this speaker has dropped."""
         self._members = {each.name for each in members}
@@ -96,6 +99,10 @@ class Backups:
             if absence != before.get(absence.id):
                 messages += self._handle_absence(absence)
         self._jobs = {key: job for key, job in self._jobs.items() if self._is_needed(job)}
+        was_connected, self._is_connected = self._is_connected, own_side is OwnSide.CONNECTED
+        if self._is_connected and not was_connected:
+            for job in self._jobs.values():
+                job.prompts_at.clear()
         return messages
 
     def _request_lists(self, members: Iterable[MemberStatus]) -> list[tuple[str, Request]]:
@@ -116,14 +123,14 @@ class Backups:
             return []
         has_returned = absence.state in _WITH_SPEAKER and job.absence.state not in _WITH_SPEAKER
         job.absence = absence
-        return [(absence.node, Request(self._me, has_prompted=bool(job.prompts_at)))] if has_returned else []
+        return [(absence.node, Request(self._me, has_prompted=bool(job.counted)))] if has_returned else []
 
     def _is_needed(self, job: _Job) -> bool:
         """Return False if the node had only paused, or if it is back and its clients have had all prompts."""
         is_reported = job.absence.id in self._absences
         if job.is_suspended:
             return is_reported and job.absence.state is not NodeState.RETURNED
-        return bool(job.clients) or (is_reported and job.absence.state in _SILENT)
+        return bool(job.clients) or (is_reported and job.absence.state in _WITHOUT_PODS)
 
     def list_waiting_ports(self) -> set[VipPort]:
         """Return the ports for which `handle_pods` must say whether their Service has a pod."""
@@ -131,7 +138,7 @@ class Backups:
 
     def handle_pods(self, pod_nodes: Mapping[VipPort, AbstractSet[str]], now: float) -> None:
         """Schedule the prompts of the waiting ports.  `pod_nodes` lacks those that belong to no Service."""
-        silent = {each.node for each in self._absences.values() if each.state in _SILENT}
+        silent = {each.node for each in self._absences.values() if each.state in _WITHOUT_PODS}
         silent.update(
             job.absence.node for job in self._jobs.values() if job.absence.state is NodeState.REMOVED
         )
@@ -160,7 +167,9 @@ class Backups:
             for port, times in job.prompts_at.items():
                 if times and now >= times[0]:
                     times[:] = [time for time in times if time > now]
-                    due.append({port: job.clients[port] if times else job.clients.pop(port)})
+                    due.append({port: job.clients[port]})
+                    if not times and self._is_connected:
+                        del job.clients[port]
         return due
 
     def find_next_deadline(self) -> float:

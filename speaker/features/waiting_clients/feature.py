@@ -68,9 +68,9 @@ class WaitingClients(Feature):
                 self._prompts_due.set()
 
     def handle_members(self) -> None:
-        dataplane = self._context.dataplane
-        self._send(self._backups.handle_members(dataplane.member_statuses, dataplane.absences))
-        self._prompts_due.set()
+        if (report := self._context.dataplane.members) is not None:
+            self._send(self._backups.handle_members(report.members, report.absences, report.own_side))
+            self._prompts_due.set()
 
     def handle_peer_message(self, message: FromPeer | NotSent) -> None:
         if isinstance(message, NotSent):

@@ -45,6 +45,8 @@ class Sharing:
             if each.reachable and each.start_id and each.name != self._me
         }
         chosen = sorted(running, key=lambda name: (name not in near, name < self._me, name))[:BACKUPS]
+        # A backup that only hangs keeps its list.  It may wake up after this node's death.
+        self._informed &= running.keys()
         self._informed -= {name for name in chosen if running[name] != self._start_ids.get(name)}
         self._start_ids = {name: running[name] for name in chosen}
 

@@ -342,7 +342,7 @@ class WaitingClients:
         self._scan_timer.set(plane.world.now + plane.rng.uniform(0, SCAN_INTERVAL))
 
     def handle_members(self, members: Members, now: float) -> None:
-        self._send(self._backups.handle_members(members.members, members.absences))
+        self._send(self._backups.handle_members(members.members, members.absences, members.own_side))
         self._prompt_timer.set()
 
     def handle_view(self) -> None:

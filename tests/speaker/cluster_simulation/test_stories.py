@@ -39,6 +39,14 @@ STORIES = {
     "half of the nodes die": Story(Site(size=4), (Event(8, Kind.POWER_OFF, 130, (1, 2), delay=5),)),
     "the network splits evenly": Story(Site(size=4), (Event(8, Kind.SPLIT, 20, (1, 2)),)),
     "a node hangs": Story(Site(), (Event(8, Kind.HANG, 12, (1,)),)),
+    "the only backup hangs during a whole reboot": Story(
+        Site(size=2, services=((0, 1), (0, 1), (0, 1))),
+        (Event(8.3, Kind.HANG, 23, (1,)), Event(15.5, Kind.POWER_OFF, 9.6, (0,), delay=6.5)),
+    ),
+    "the switch fails for longer than the prompts last": Story(
+        Site(services=((0, 1, 2),) * 3),
+        (Event(8, Kind.POWER_OFF, 160, (1,), delay=5), Event(13.2, Kind.SWITCH_REBOOT, 120)),
+    ),
     "a node returns without its speaker": Story(Site(), (Event(8, Kind.POWER_OFF, 15, (1,), delay=160),)),
 }
 

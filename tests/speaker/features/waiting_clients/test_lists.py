@@ -12,7 +12,7 @@ from speaker.features.waiting_clients import lists
 from speaker.features.waiting_clients.backups import PROMPT_DELAYS, Backups
 from speaker.features.waiting_clients.lists import BadList, Request, Update, VipPort
 from speaker.features.waiting_clients.sharing import Sharing
-from speaker.ipc.absences import Absence, NodeState
+from speaker.ipc.absences import Absence, NodeState, OwnSide
 from speaker.ipc.messages import MAX_RELAYED, MemberStatus
 
 DEAD = Absence("a", NodeState.DEAD, is_overdue=True)
@@ -53,7 +53,7 @@ def make_backup(*ports):
 
 
 def report(backup, *absences):
-    return backup.handle_members([*map(member, "abc")], absences)
+    return backup.handle_members([*map(member, "abc")], absences, OwnSide.CONNECTED)
 
 
 def run(backup, now, until, pod_nodes="ac"):
@@ -61,6 +61,7 @@ def run(backup, now, until, pod_nodes="ac"):
     prompts = {}
     while now <= until:
         backup.handle_pods({VIP: set(pod_nodes)}, now)
+        backup.take_first_prompts(now)
         if due := backup.take_due(now):
             prompts[round(now, 1)] = list_ports(*(each.items() for each in due))
         now = backup.find_next_deadline()
