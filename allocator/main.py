@@ -24,7 +24,7 @@ from crier.kube.official_client import ClientAccess, ClientPodAccess
 from crier.kube.transport import Transport
 from crier.ops import logs
 from crier.ops.containment import Failures
-from crier.ops.http.server import Guard, Handler, Request, Response, serve
+from crier.ops.http.server import Guard, Handler, Request, Response, refuse_foreign_host, serve
 from crier.ops.lifecycle import watch_stop_signals
 from crier.ops.settings.without_effect import warn_of_mistakes
 
@@ -124,15 +124,19 @@ def guard(api: Api) -> Guard:
     """Return the function that authorizes requests to the health port.
 
     The kubelet's probes need no permission.  Requests from the pod itself come through `kubectl
-    port-forward`, for which the API server has checked the permission.  All others need a token, as on the
-    metrics port: any pod could send them, and they cost memory and CPU time.
+    port-forward`, for which the API server has checked the permission, but not which web site has sent them.
+    All others need a token, as on the metrics port: any pod could send them, and they cost memory and CPU
+    time.
     """
     review = metrics_server.Reviewer(api).review
 
     async def check(request: Request) -> Response | None:
-        if request.path in PROBES or request.client in LOCAL:
+        if request.path in PROBES:
+            return None
+        without_token = await refuse_foreign_host(request) if request.client in LOCAL else HINT
+        if without_token is None:
             return None
         refusal = await review(request)
-        return HINT if refusal is not None and refusal.status == 401 else refusal
+        return without_token if refusal is not None and refusal.status == 401 else refusal
 
     return check

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from crier.kube import metrics_server
-from crier.ops.http.server import REQUEST_TIMEOUT, Handler, serve_once_port_is_free
+from crier.ops.http.server import REQUEST_TIMEOUT, Handler, refuse_foreign_host, serve_once_port_is_free
 from speaker.controlplane.feature import Context
 from speaker.controlplane.health import KEY_TIMEOUT, Probes
 from speaker.controlplane.pages.handlers import Documents
@@ -51,7 +51,11 @@ class HttpEndpoints:
         # `KEY_TIMEOUT`.  So a request may take that much longer.
         timeout = KEY_TIMEOUT + REQUEST_TIMEOUT
         await serve_once_port_is_free(
-            self._handlers, PROBES_HOST, self._context.settings.health_port, timeout
+            self._handlers,
+            PROBES_HOST,
+            self._context.settings.health_port,
+            timeout,
+            guard=refuse_foreign_host,
         )
 
     async def serve_https(self) -> None:

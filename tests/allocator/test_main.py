@@ -13,7 +13,7 @@ import json
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -152,7 +152,7 @@ def test_it_stops_without_an_api(number: signal.Signals, tmp_path: Path) -> None
 
 
 @pytest.mark.system
-def test_a_pod_without_permission_sees_only_the_probes() -> None:
+def test_a_pod_or_a_web_site_without_permission_sees_only_the_probes() -> None:
     """Any pod can connect to the health port, and `kubectl port-forward` connects from the pod itself."""
     with embedded() as server, program(server.account) as running:
         running.until("started")
@@ -171,6 +171,12 @@ def test_a_pod_without_permission_sees_only_the_probes() -> None:
             else:
                 assert answer.status == 401
                 assert b"port-forward" in body
+
+        # A web site whose name resolves to 127.0.0.1 sends its requests through `kubectl port-forward`, too.
+        for path, status in {"/": 403, "/page.json": 403, "/status": 403, "/healthz": 200}.items():
+            with closing(http.client.HTTPConnection("127.0.0.1", running.port, PATIENCE)) as connection:
+                connection.request("GET", path, headers={"Host": f"site.example:{running.port}"})
+                assert connection.getresponse().status == status
 
 
 @pytest.mark.system

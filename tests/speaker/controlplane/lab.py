@@ -301,7 +301,9 @@ class Speaker:
         """Return the HTTP status and the body.  Wait until the port is open."""
         stream = await connect(self.port)
         async with stream:
-            await stream.send_all(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+            await stream.send_all(
+                f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode()
+            )
             answer = b"".join([chunk async for chunk in stream])
         head, _, body = answer.partition(b"\r\n\r\n")
         return int(head.split()[1]), body
