@@ -82,7 +82,15 @@ def registry(
             "Each address that a node must announce, because its Service has ready pods. "
             "The value is a serial number.",
             "gauge",
-            lambda: _number_expected_vips(controller) if leading() else (),
+            lambda: _number_vips(controller, with_ready_pods=True) if leading() else (),
+            ("service", "ip"),
+        ),
+        Reported(
+            "crier_controller_vip_without_pods",
+            "Each address that a node would announce if its Service had ready pods. "
+            "The value is a serial number.",
+            "gauge",
+            lambda: _number_vips(controller, with_ready_pods=False) if leading() else (),
             ("service", "ip"),
         ),
         unlabeled_metric(
@@ -95,9 +103,10 @@ def registry(
     )
 
 
-def _number_expected_vips(controller: Controller) -> Iterator[tuple[Labels, float]]:
+def _number_vips(controller: Controller, *, with_ready_pods: bool) -> Iterator[tuple[Labels, float]]:
     """Yield the VIPs with distinct values, so that an alert's `bottomk` selects the same ones each time."""
-    for number, labels in enumerate(sorted(controller.list_expected_vips()), start=1):
+    vips = sorted(controller.list_vips_to_announce(with_ready_pods=with_ready_pods))
+    for number, labels in enumerate(vips, start=1):
         yield labels, number
 
 

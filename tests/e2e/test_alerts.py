@@ -132,6 +132,14 @@ async def test_no_alert_fires_in_routine_and_one_in_each_outage(cluster: Cluster
     api.create(f"{METALLB}/l2advertisements", advertisement)
     await prometheus.wait_until_healthy(len(services))
 
+    # A Service that was served loses its pods.
+    slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
+    endpoints = slice_manifest(APPS[0], "IPv4", cluster.lan.nodes.values(), prefer_same_node=False)
+    api.delete(f"{slices}/{endpoints['metadata']['name']}")
+    await prometheus.wait_for_outage({APPS[0].key})
+    api.create(slices, endpoints)
+    await prometheus.wait_until_healthy(len(services))
+
     # A crashed speaker is no outage, because a peer stands in.
     crashed = prometheus.query("metallb_speaker_announced")[0]["node"]
     cluster.kill_speaker(crashed)

@@ -116,9 +116,10 @@ OUTAGES = {
 WARNING_TIME, CRITICAL_TIME = 4 * MINUTE, 3 * MINUTE
 
 
-def test_the_rules_are_plain():
+def test_the_rules_have_no_subquery_and_read_only_their_own_firing_alerts():
     for rule in (rule for group in RULES["groups"] for rule in group["rules"]):
-        assert not re.search(r"ALERTS|\[\w+:", rule["expr"]), rule["alert"]
+        own = rf'ALERTS{{alertname="{rule["alert"]}",( evidence="[\w-]+",)? alertstate="firing"}}'
+        assert not re.search(r"ALERTS|\[\w+:", re.sub(own, "", rule["expr"])), rule["alert"]
 
 
 @pytest.mark.parametrize("name", OUTAGES)
@@ -140,6 +141,28 @@ def test_it_fires_at_each_offset_between_the_scrapes_and_the_rule_group(step, tm
         expect(make_series(story, step, at), **periods, silent=[(0, start + MINUTE)]) for at in range(step)
     )
     run(tmp_path, *tests)
+
+
+@pytest.mark.parametrize("name", ["a dead TCP server", "a failover to such a node, UDP"])
+def test_the_warning_outlasts_the_memory_of_the_last_reply(name, tmp_path):
+    healthy, dead = OUTAGES[name]
+    story, end = (
+        [healthy, dead._replace(seconds=2 * HOUR, pod="b"), healthy._replace(pod="b")],
+        TURN + 2 * HOUR,
+    )
+    check(story, tmp_path, warning=[(TURN + WARNING_TIME, end - 1)], silent=[(end + 3 * MINUTE, end + TURN)])
+
+
+def test_it_stays_critical_when_a_new_speaker_knows_no_clients(tmp_path):
+    failing = Phase(TURN, refusals=600, are_known=True)
+    story = [TCP, failing, failing._replace(are_known=False, pod="b"), TCP._replace(pod="b")]
+    periods = {"critical": [(TURN + CRITICAL_TIME, 3 * TURN)], "silent": [(3 * TURN + 3 * MINUTE, 4 * TURN)]}
+    check(story, tmp_path, **periods)
+
+
+def test_it_ends_when_the_clients_give_up(tmp_path):
+    story = [TCP, Phase(TURN, refusals=600, are_known=True), Phase(TURN)]
+    check(story, tmp_path, silent=[(2 * TURN + 4 * MINUTE, 3 * TURN)])
 
 
 def test_one_broken_node_among_three_is_enough(tmp_path):

@@ -23,6 +23,7 @@ from crier.ops.metrics import Registry
 from speaker.controlplane.bgp import metrics
 from speaker.features.clients.feature import ClientHealth
 from speaker.features.egress.report import list_metrics
+from speaker.features.incidents.feature import IncidentWitness
 from speaker.features.persistence.report import Report
 from speaker.features.serving.feature import ServingTests
 from speaker.ipc.dataplane_state import DataPlaneState
@@ -93,6 +94,7 @@ def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
             *list_metrics(unused),
             *ServingTests.list_metrics(unused),
             *ClientHealth(Mock(), Mock()).list_metrics(),
+            *IncidentWitness(Mock(settings=settings())).list_metrics(),
         )
         if keeping
         else ()
@@ -143,8 +145,7 @@ def test_our_metrics_have_our_prefix_and_a_help_text() -> None:
 @pytest.mark.parametrize(("name", "expression"), [*expressions()])
 def test_the_dashboard_reads_existing_metrics(name: str, expression: str) -> None:
     printed = {**table(controller()), **table(speaker(keeping=True).registry)}
-    printed |= {each: ("gauge", ()) for each, _ in expressions()}  # the recording rules
-    read = set(re.findall(r"\b(?:port:)?(?:metallb|crier)_[a-z0-9_:]+", expression))
+    read = set(re.findall(r"\b(?:metallb|crier)_[a-z0-9_]+", expression))
     assert read <= printed.keys(), f"{name} reads a metric that does not exist"
     assert read
     own = {"pod", "job", "namespace", "instance"}  # Prometheus adds these
@@ -252,6 +253,13 @@ TIMES: dict[str, dict[str, Any]] = {
         "series": {'crier_keep_searches_refused_total{pod="a"}': "0+5x20"},
         "labels": {"pod": "a", "severity": "warning"},
     },
+    "CrierConnectionsReset": {  # one alert for all pods
+        "series": {
+            f'crier_speaker_dead_node_connections_total{{action="{action}",pod="{pod}"}}': "0x9 3x10"
+            for action, pod in (("reset", "a"), ("prompted", "b"))
+        },
+        "labels": {"severity": "warning"},
+    },
     "CrierEgressProblem": {  # one alert for all pods
         "series": {f'crier_egress_problems{{kind="no_path",pod="{pod}"}}': "1x20" for pod in "ab"},
         "labels": {"kind": "no_path", "severity": "warning"},
@@ -334,6 +342,16 @@ HARMLESS: dict[str, dict[str, str]] = {
         BY_LAYER2: LONG_GAP,
         'crier_speaker_members_reachable{instance="a"}': "2x5 stale _x14 2x10",
         'crier_speaker_members_reachable{instance="b"}': "2x30",
+    },
+    "a speaker that Prometheus has never reached, but whose ARP replies arrive": {
+        EXPECTED: "1x30",
+        'crier_vip_answered_by{ip="192.0.2.1",node="a",instance="b"}': "1x30",
+        'crier_speaker_members_reachable{instance="b"}': "2x30",
+    },
+    "a Service that has never had a pod": {EXPECTED.replace("expected", "without_pods"): "1x30"},
+    "a deleted Service": {EXPECTED: "1x9 stale", BY_LAYER2: "1x9 stale"},
+    "UDP flows that go to another pod": {
+        'crier_speaker_dead_node_connections_total{action="moved"}': "0+1x30"
     },
     "BGP with FRR": {
         EXPECTED: "1x30",

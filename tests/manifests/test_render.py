@@ -730,7 +730,8 @@ def test_alerts_are_chosen_one_by_one(tmp_path: Path) -> None:
     assert chosen[percents[0]] == {
         "alert": percents[0],
         "expr": '(metallb_allocator_addresses_in_use_total{pool!~"rack-75"} / '
-        "metallb_allocator_addresses_total) * 100 > 60",
+        "metallb_allocator_addresses_total) * 100 > 60 or on (instance) max without (alertstate) "
+        f'(ALERTS{{alertname="{percents[0]}", alertstate="firing"}}) and on (instance) up == 0',
         "labels": {"severity": "page"},
         "annotations": {"summary": "Pool {{ $labels.pool }} is more than 60 % in use"},
     }

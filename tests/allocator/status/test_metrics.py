@@ -62,7 +62,9 @@ async def test_only_the_leader_expects_vips_and_only_those_with_ready_pods() -> 
             'crier_controller_vip_expected{service="default/web",ip="192.0.2.1"} 1',
             'crier_controller_vip_expected{service="default/web",ip="2001:db8::1"} 2',
         ]
-        assert b"vip_expected" not in registry(controller, leading=lambda: False).render()
+        without_pods = [line for line in lines if line.startswith("crier_controller_vip_without_pods")]
+        assert [line.split('"')[1] for line in without_pods] == ["default/starting", "default/without-pods"]
+        assert b"controller_vip_" not in registry(controller, leading=lambda: False).render()
 
 
 @on_virtual_clock
