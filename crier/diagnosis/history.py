@@ -158,7 +158,7 @@ def _mark_second_owners(history: Sequence[Move], owners: Mapping[str, str]) -> l
         count = _count_second_owners([history[index].node for index in indexes], owner)
         for index in indexes[:count]:
             move = history[index]
-            why = f"{move.node} was a second owner"
+            why = f"{move.node} announced it, too, for a while"
             if move.why:
                 why += f": {move.why}"
             # The Service has not moved, so the entry names the owner as both the old and the new node.

@@ -1,7 +1,8 @@
 """Tells a VIP that starts or moves from one that is broken, for `crier status` and the status page.
 
 Speakers learn of a change at different moments, and are asked at different moments.  So their reports about a
-new or moving VIP often say that no node responds, or that two do.  That is a fault only if it lasts.
+new or moving VIP often say that no node responds, or that two do, or lack a self-check.  That counts only if
+it lasts.
 """
 
 from __future__ import annotations
@@ -34,6 +35,10 @@ def list_changing_services(cluster: ClusterState) -> set[str]:
 
 def may_be_transition(observed: Observations, vip_health: VipHealth, *, lacks_pods: bool) -> bool:
     """Return whether a start or a move explains a VIP's health.  Any other known cause counts at once."""
-    if vip_health.health not in ("unanswered", "several", "moving") or observed.nodes_with_anomaly:
+    if observed.nodes_with_anomaly:
+        return False
+    if vip_health.health == "unknown":  # the self-checks need some seconds to confirm a new responder
+        return bool(observed.responders)
+    if vip_health.health not in ("unanswered", "several", "moving"):
         return False
     return lacks_pods or (vip_health.cause is not None and vip_health.cause.grade == "possible")

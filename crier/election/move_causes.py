@@ -22,7 +22,7 @@ class MoveCause(StrEnum):
     HANDED_OVER = auto()
     """The owner's speaker has offered the VIP, usually because it stops."""
     RETURNED = auto()
-    """The placed node has only paused, so the node that took the VIP over has handed it back."""
+    """The placed node was only paused or cut off, so the node that took the VIP over has handed it back."""
     PREFERRED = auto()
     PLACED = auto()
     HASH = auto()
@@ -55,7 +55,7 @@ _TEXTS: Final = {
     MoveCause.FAILED_TESTS: "{before}: test SYNs failed through it, but not through another node",
     MoveCause.MISSED_ORDER: "{before}: its speaker had missed a change in the API",
     MoveCause.HANDED_OVER: "{before} hands it over",
-    MoveCause.RETURNED: "{after} is back after a pause",
+    MoveCause.RETURNED: "{after} is reachable again, after a pause or a network outage",
     MoveCause.PREFERRED: "preferredNodeSelectors prefers {after}",
     MoveCause.PLACED: "the annotation crier.dev/node names {after}",
     MoveCause.HASH: "MetalLB's election puts {after} first",

@@ -177,7 +177,10 @@ def versions_table(versions: Iterable[VersionLine]) -> Table:
 
 def moves_table(moves: Iterable[Move]) -> Table:
     """Return the table of the times at which a Service moved to another node."""
-    rows = ((m.at, m.service, m.node, m.before or "-", m.protocol, m.why or "-") for m in moves)
+    rows = []
+    for move in moves:
+        to, before = (f"stayed on {move.node}", "") if move.second else (move.node, move.before)
+        rows.append((move.at, move.service, to, before or "-", move.protocol, move.why or "-"))
     return Table(
         "WHEN",
         "SERVICE",

@@ -144,17 +144,17 @@ class Availability:
         in_networks = {node for node, _ in (*self.unheard, *self.missing)}
         return in_networks | self.unable.keys() | {*self.without_kube_proxy, *self.hung}
 
-    def list_changed_test_results(self, before: Availability) -> set[str]:
-        """Return the nodes whose tests of kube-proxy or of the LAN had another result in `before`."""
+    def list_newly_failed(self, before: Availability) -> set[str]:
+        """Return the nodes that fail a test of kube-proxy or of the LAN which they did not in `before`."""
         pairs = (
-            *(self.unheard ^ before.unheard),
-            *(self.cut_off ^ before.cut_off),
-            *(self.missing ^ before.missing),
+            *(self.unheard - before.unheard),
+            *(self.cut_off - before.cut_off),
+            *(self.missing - before.missing),
         )
         return {
             *(node for node, _ in pairs),
-            *(self.without_kube_proxy ^ before.without_kube_proxy),
-            *(self.kube_proxy_failed ^ before.kube_proxy_failed),
+            *(self.without_kube_proxy - before.without_kube_proxy),
+            *(self.kube_proxy_failed - before.kube_proxy_failed),
         }
 
     # ------------------------------------------------------------------------------ does a node work?

@@ -40,7 +40,7 @@ _OLD_TEXTS: Final = {
     "unhealthy": r"\S+: (none of its|it has (none|failed)|it is cut|other nodes|its (kube-proxy|speaker))",
     "no_candidate": r"\S+: ",
     "handed_over": r"\S+ hands it over",
-    "returned": r"\S+ is back after a pause",
+    "returned": r"\S+ is (back after a pause|reachable again)",
     "placed": "the annotation crier.dev/node names",
     "hash": "MetalLB's election",
     "cordon": r"\S+ was cordoned",

@@ -82,16 +82,17 @@ class MembershipChange(Struct, frozen=True):
     """Nodes whose speaker is still missing after their hiccup time."""
     doubts_changed: AbstractSet[str] = frozenset()
     """Nodes that have begun or ceased to be doubtful."""
-    test_results_changed: AbstractSet[str] = frozenset()
-    """Nodes whose tests of kube-proxy or of the LAN have changed their result."""
+    failed_check: AbstractSet[str] = frozenset()
+    passed_check: AbstractSet[str] = frozenset()
+    """Nodes that have begun or ceased to fail a test of kube-proxy or of the LAN."""
     forgotten: AbstractSet[str] = frozenset()
     """Dead members that gossip has removed.  They are listed only if this speaker reached too few of the
     cluster to take VIPs over, and reaches enough of the smaller cluster now.
     """
 
     def __bool__(self) -> bool:
-        may_get_vips = self.returned or self.doubts_changed
-        return bool(self.may_have_lost_vips or may_get_vips or self.test_results_changed or self.forgotten)
+        may_get_vips = self.returned or self.doubts_changed or self.passed_check
+        return bool(self.may_have_lost_vips or may_get_vips or self.failed_check or self.forgotten)
 
     @property
     def why(self) -> str:
@@ -105,7 +106,8 @@ class MembershipChange(Struct, frozen=True):
             ("{}: " + Serving.HUNG.value, self.hung),
             ("no answer from {}", self.hiccup_over),
             ("{} lost or gained an interface", self.interfaces_changed),
-            ("{} failed or passed a test of kube-proxy or of the LAN", self.test_results_changed),
+            ("{} failed a health check", self.failed_check),
+            ("{} passed a health check again", self.passed_check),
             ("the doubts about {} have changed", self.doubts_changed),
             ("gossip has removed {}", self.forgotten),
         ):
@@ -138,7 +140,8 @@ def _compare_views(me: str, before: PeerView, peers: PeerView) -> MembershipChan
         hung=peers.hung - before.hung,
         hiccup_over=before.in_hiccup - peers.in_hiccup - reached,
         doubts_changed={doubt.name for doubt in {*before.doubts} ^ {*peers.doubts}},
-        test_results_changed=peers.list_changed_test_results(before),
+        failed_check=peers.list_newly_failed(before),
+        passed_check=before.list_newly_failed(peers),
         forgotten=before.crier_speakers - peers.crier_speakers if may_take_more else frozenset(),
     )
 

@@ -82,7 +82,7 @@ def test_a_node_that_was_cut_off_is_only_a_second_owner() -> None:
     events = [assigned_event("default/web", "a", FIRST), assigned_event("default/web", "b", THEN)]
     for known in (events, events[1:]):
         last = reconstruct_moves(known, {"default/web": "a"})[0]
-        assert last == Move(THEN, "default/web", "a", "layer2", "a", "b was a second owner", "b")
+        assert last == Move(THEN, "default/web", "a", "layer2", "a", "b announced it, too, for a while", "b")
     assert reconstruct_moves(events, {"default/web": "c"})[0].node == "b", "the Event of c is on its way"
 
 

@@ -16,7 +16,7 @@ from crier.inspect.speaker_documents import ControllerDocument, HinderedServices
 from crier.kube.model.move_history import PastMove, format_history
 from crier.kube.model.states import ServiceL2Status
 from crier.kube.model.timestamps import format_time
-from tests.crier_cli.builders import AT, SPACE, change_documents, change_vips, cluster, event, pod
+from tests.crier_cli.builders import AT, NODES, SPACE, change_documents, change_vips, cluster, event, pod
 
 VIP, KEY = "10.20.30.1", "default/web"
 
@@ -83,3 +83,10 @@ def test_a_controller_that_has_just_become_ready_is_starting(document, age, seve
     started = replace(pod("c", "controller"), changed=format_time(AT - age))
     state = replace(cluster(), controllers=(Controller(started, document, "" if document else "refused"),))
     assert list_severities(state) == [severity]
+
+
+@pytest.mark.parametrize(("age", "health"), [(TRANSITION_TIME - 1, "moving"), (TRANSITION_TIME, "unknown")])
+def test_the_self_checks_get_time_to_confirm_a_new_owner(age, health):
+    untested = change_vips(cluster(), lambda *_: {"answered_by": (), "answered_at": 0.0})
+    assert overview(moved(untested, format_time(AT - age))).vips[0].health == health
+    assert overview(moved(cluster(silent=NODES), format_time(AT - age))).vips[0].health == "unknown"

@@ -7,11 +7,16 @@ running speakers.  `receive_query(x)` is x's offer of the VIP, and `handover_to(
 
 from __future__ import annotations
 
+from dataclasses import replace
+from unittest.mock import Mock
+
 import pytest
 
 from crier.election.move_causes import MoveCause
 from crier.election.ranking import Doubt, Reason
+from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.handover import OFFER_DELAY
+from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.verdicts import VerdictKind
 from tests.speaker.dataplane.ownership.one_speaker import (
     STARTS,
@@ -124,3 +129,11 @@ def test_the_end_of_a_stand_in_does_not_explain_a_failure_after_the_nodes_return
     show(node, "abcd")  # before b or c has taken the VIP
     show(node, "cd")
     assert node.vip.phase.cause == MoveCause.OWNER_FAILED
+
+
+def test_a_failed_health_check_is_told_from_a_passed_one():
+    election, healthy = OwnerElection("b", Mock(), has_gossip=True), PeerView(frozenset("ab"))
+    election.update(healthy, 0.0)
+    failing = replace(healthy, without_kube_proxy={"a"})
+    assert election.update(failing, 1.0).why == "a failed a health check"
+    assert election.update(healthy, 2.0).why == "a passed a health check again"
