@@ -189,6 +189,7 @@ def test_a_speaker_stays_down_without_a_controller(tmp_path):
 @pytest.mark.parametrize(
     ("name", "recovery"),
     [
+        ("CrierAddressConflict", {f'crier_vip_conflicts_total{{{VIP},mac="m"': "_x30 5x30"}),
         ("CrierVipAnomaly", {ANSWERED: "_x30 1x30"}),
         ("CrierClientsFail known-clients", {f"crier_speaker_client_replies_total{{{PORT}": "0x30 1+60x30"}),
     ],

@@ -122,6 +122,7 @@ spec:
             )
             or max by (ip, mac) (ALERTS{alertname="CrierAddressConflict", alertstate="firing"})
             and on (ip, mac) (last_over_time(crier_vip_conflicts_total[1d]) > 0 and on (instance) up == 0)
+            unless on (ip, mac) crier_vip_conflicts_total
           labels:
             severity: critical
           annotations:
