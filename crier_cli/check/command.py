@@ -29,7 +29,7 @@ from crier_cli.check.documents import MAX_BYTES, count_bytes
 from crier_cli.check.helm_releases import OF_HELM
 from crier_cli.check.interfaces import NodeInterfaces
 from crier_cli.check.manifests import Finding
-from crier_cli.check.namespaces import report_ambiguous_namespaces
+from crier_cli.check.namespaces import find_other_namespace, report_ambiguous_namespaces
 from crier_cli.check.overlay import is_file_of_crier, list_targets
 from crier_cli.check.preflight.command import show_preflight
 from crier_cli.check.preflight.inventory import read_inventory
@@ -136,6 +136,11 @@ def _print_findings(out: Output, findings: Iterable[Finding]) -> None:
 
 def _check_files(options: argparse.Namespace, files: Files) -> int:
     checker = _parse(options, files, options.lb_class or "")
+    if not options.given_namespace and (first := find_other_namespace(checker.manifests, options.namespace)):
+        options.namespace = other = first.decoded.namespace
+        checker = _parse(options, files, options.lb_class or "")
+        cause = f"metadata.namespace: the objects are in {other}, and Crier reads only its own namespace"
+        checker.manifests.report(first, cause, f"if Crier runs there, add -n {other}", error=False)
     findings = checker.finish()
     counts = Counter(finding.severity for finding in findings)
     out = Output(sys.stdout)

@@ -1,4 +1,4 @@
-"""Reports the Services of a preview's input whose namespace is in doubt, or does not exist in time."""
+"""Reports the objects of the input whose namespace is in doubt, or does not exist in time."""
 
 from __future__ import annotations
 
@@ -7,9 +7,19 @@ from collections.abc import Sequence
 
 from crier.kube import resources as api
 from crier.ops.text import short_list
-from crier_cli.check.manifests import Manifests
+from crier_cli.check.manifests import Manifests, Source
 from crier_cli.check.overlay import Target, list_targets
 from crier_cli.check.preflight.snapshot import Snapshot
+
+
+def find_other_namespace(manifests: Manifests, usual: str) -> Source | None:
+    """Return the first of Crier's own objects if all that name a namespace agree on an unusual one."""
+    kinds = (
+        sources for kind, sources in manifests.sources.items() if kind.api_version.startswith("metallb.io/")
+    )
+    named = [each for sources in kinds for each in sources.values() if each.has_namespace]
+    namespaces = {each.decoded.namespace for each in named}
+    return named[0] if len(namespaces) == 1 and usual not in namespaces else None
 
 
 def report_ambiguous_namespaces(manifests: Manifests, live: Snapshot) -> None:

@@ -149,9 +149,16 @@ async def _apply_namespace(api: Api, options: argparse.Namespace) -> str:
     """Decide what -n means to a subcommand that takes a Service, and return `Command.service_namespace`.
 
     If Crier runs in that namespace, -n names Crier's namespace.  Otherwise it names the Service's, as with
-    kubectl, and this function corrects `options`.
+    kubectl, and this function corrects `options`.  Without -n, it searches Crier's namespace.
     """
     given = str(options.namespace)
+    if not options.given_namespace:
+        try:
+            options.namespace = await find_crier_namespace(api, (given,)) or given
+        except ApiError as problem:  # the subcommand reports what it cannot read, and --watch goes on
+            if isinstance(problem, Unavailable) and not problem.status and not options.watch:
+                raise
+        return ""
     if getattr(options, "files", None) and given != usual_namespace():  # `check --cluster`
         has_pools = await _has_pools(api, given)
         found = await find_crier_namespace(api, (given, usual_namespace()))

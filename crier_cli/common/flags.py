@@ -84,8 +84,8 @@ def add_basic_flags(flags: Parser) -> None:
         default=usual_namespace(),
         action=NamespaceAction,
         metavar="NAMESPACE",
-        help=f"where Crier runs; default: METALLB_NAMESPACE, then {DEFAULT_NAMESPACE}. "
-        "For why, events and check --cluster also that of the Service",
+        help=f"where Crier runs; default: METALLB_NAMESPACE, then {DEFAULT_NAMESPACE}, then the only one "
+        "with speakers. For why, events and check --cluster also that of the Service",
     )
     flags.set_defaults(given_namespace="")
 

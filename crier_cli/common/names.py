@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Iterable
 from contextlib import aclosing, closing, suppress
+from itertools import product
 
 import msgspec
 import trio
@@ -52,10 +53,15 @@ async def find_crier_namespace(api: Api, likely_namespaces: Iterable[str]) -> st
 
     It is the first likely namespace with speakers, or else the only namespace of the cluster that has some.
     """
-    # None searches all namespaces.
-    for namespace in (*likely_namespaces, None):
-        for labels in SPEAKER_SELECTORS:
-            namespaces = {pod.namespace for pod in await list_names(api, PODS, namespace, labels)}
-            if len(namespaces) == 1:
-                return namespaces.pop()
+    for namespace, labels in product(likely_namespaces, SPEAKER_SELECTORS):
+        with suppress(Forbidden):
+            pages = api.list_pages(PODS, namespace=namespace, label_selector=labels, limit=1)
+            async with aclosing(pages):
+                async for page in pages:
+                    if page.items:
+                        return namespace
+    for labels in SPEAKER_SELECTORS:
+        namespaces = {pod.namespace for pod in await list_names(api, PODS, None, labels)}
+        if len(namespaces) == 1:
+            return namespaces.pop()
     return ""

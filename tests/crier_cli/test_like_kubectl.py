@@ -87,6 +87,18 @@ def test_n_names_the_namespace_of_the_service_or_that_of_crier(
     assert not crier_json(stage, "events", "-n", "shop", status=Exit.OK)["events"]
 
 
+@embedded
+def test_without_n_each_subcommand_finds_the_namespace_of_crier(stage, monkeypatch) -> None:
+    def ask():
+        return crier_json(stage, "why", "web", status=Exit.PARTIAL)["steps"], crier(
+            stage.kubeconfig, "pools"
+        ).stdout
+
+    expected = ask()
+    monkeypatch.setenv("METALLB_NAMESPACE", "elsewhere")  # where the command first looks for Crier
+    assert ask() == expected
+
+
 async def test_watch_outlasts_an_outage_and_ends_with_its_reader(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:

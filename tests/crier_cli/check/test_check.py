@@ -262,6 +262,24 @@ def test_a_misspelled_kind_is_not_skipped_silently(version: str, kind: str, mean
     assert [each.fix.split()[-1] for each in check(manifest(kind, "", version=version))] == meant
 
 
+@pytest.mark.parametrize(
+    ("second", "flags", "counts"),
+    [
+        ("metallb", [], "errors: 0, warnings: 1"),
+        ("metallb", ["-n", "metallb"], "errors: 0, warnings: 0"),
+        ("metallb", ["-n", "crier"], "errors: 2"),
+        ("default", [], "errors: 2"),
+    ],
+)
+def test_files_that_agree_on_another_namespace_get_one_warning(second, flags, counts, tmp_path, capsys):
+    pool = manifest("IPAddressPool", "addresses: [192.0.2.200-192.0.2.250]", "name: a, namespace: metallb")
+    (file := tmp_path / "lb.yaml").write_text(
+        pool + manifest("L2Advertisement", "", f"name: a, namespace: {second}")
+    )
+    main(["check", str(file), *flags])
+    assert counts in capsys.readouterr().out
+
+
 def test_each_form_of_a_file_gives_the_same_finding() -> None:
     text = POOL + TYPO
     objects = list(yaml.safe_load_all(text))
