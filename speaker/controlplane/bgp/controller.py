@@ -19,7 +19,7 @@ from __future__ import annotations
 import dataclasses
 import math
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import trio
@@ -38,7 +38,7 @@ from crier.ops import logs
 from crier.ops.containment import Failures
 from crier.ops.dicts import CopyOnWriteDict, find_changed_keys, set_or_remove
 from crier.ops.pacing import Wakeup
-from speaker.controlplane.bgp import config
+from speaker.controlplane.bgp import config, pod_network
 from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodes, OtherNodesWatch
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
 from speaker.controlplane.bgp.backend import ESTABLISHED, BgpBackend, SessionView, find_peers_that_keep_routes
@@ -51,7 +51,7 @@ from speaker.controlplane.bgp.routes import RoutePlanner, Routes
 from speaker.controlplane.bgp.service_routes import RouteDecision
 from speaker.controlplane.bgp.substitutes import Substitutes
 from speaker.controlplane.bgp.turns import RECHECK_INTERVAL, Turns, format_annotation, parse_annotation
-from speaker.controlplane.bgp.waits import Waits
+from speaker.controlplane.bgp.waits import KUBE_PROXY_WAIT, Waits
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.l2.announced_services import Assigned, Withdrawn
 from speaker.controlplane.status import events
@@ -100,6 +100,7 @@ class BgpController:
         self._boot = BootRecord(Installation.of(settings))
         self._waits = Waits(has_booted=self._boot.has_booted, is_native=settings.bgp_type is BgpType.NATIVE)
         self._wait_deadline_changed = Wakeup()
+        self._may_test_pods = trio.Event()
         self._turn_due = Wakeup()
         self._turns = Turns(
             self._me,
@@ -149,6 +150,7 @@ class BgpController:
             nursery.start_soon(self.backend.run)
             nursery.start_soon(self._renew_sessions)
             nursery.start_soon(self._end_waits)
+            nursery.start_soon(self._await_pod_network)
             nursery.start_soon(self._other_nodes.run)
             nursery.start_soon(self._new_pods.run)
 
@@ -204,6 +206,9 @@ class BgpController:
         self._node, self._configured_peers = node, self._config.active.peers_of(node)
         self._other_nodes.forget()  # stop polling them, unless this plan asks for alternatives again
         self._choose_peers()
+        if self._peers and self._waits.awaits_pod_network:
+            self._waits.awaits_pod_network = any(self._list_remote_pods())
+            self._may_test_pods.set()
         self._update_waits()
         routes = self._route_planner.plan(
             view,
@@ -292,6 +297,27 @@ class BgpController:
             await self._wait_deadline_changed.wait(self._waits.next_deadline)
             if self._update_waits():
                 self._request_plan()
+
+    async def _await_pod_network(self) -> None:
+        await self._may_test_pods.wait()
+        with trio.move_on_after(KUBE_PROXY_WAIT):
+            await pod_network.wait_for_reply(self._list_remote_pods)
+        self._waits.awaits_pod_network = False
+        if self._update_waits():
+            self._request_plan()
+
+    def _list_remote_pods(self) -> Iterator[pod_network.Target]:
+        """Yield pods on other working nodes to which this node would forward clients."""
+        watches, dataplane = self._watches, self._dataplane
+        working = dataplane.availability.working_nodes if dataplane.knows_members else watches.nodes.objects
+        nodes = [each for name, each in watches.nodes.objects.items() if name != self._me and name in working]
+        services = watches.services.objects
+        slices = (
+            each
+            for each in watches.slices.objects.values()
+            if (service := services.get(each.service_key)) and not service.has_local_policy
+        )
+        return pod_network.list_remote_pods(slices, nodes)
 
     def handle_members(self) -> bool:
         """Read which nodes can serve.  Return True if the routes must be planned again."""

@@ -1,7 +1,7 @@
 """Decides whether a peer's first routes wait, because the node cannot serve or be watched yet.  Does no I/O.
 
-- After a boot, they wait until kube-proxy has written its rules.  If no node has a kube-proxy, nothing says
-  when the network plugin is ready, and they do not wait.
+- After a boot, they wait until kube-proxy has written its rules, if any node has a kube-proxy.  Within the
+  same limit, they also wait until the node reaches a pod on another node (`pod_network.py`).
 - In each new session with a BFDProfile, they wait until BFD is up.  Until then, the router would not notice
   the node's death.  The session itself must not wait, because many routers start BFD only with it.
 
@@ -39,12 +39,13 @@ class Wait(Enum):
 
     GOSSIP = "gossip has joined"
     KUBE_PROXY = "kube-proxy has written its rules"
+    POD_NETWORK = "it reaches a pod on another node"
     BFD = "BFD is up"
 
     @property
     def keeps_stale_routes(self) -> bool:
         """True if the router should go on using the routes that it has kept from an earlier session."""
-        return self is not Wait.KUBE_PROXY
+        return self not in (Wait.KUBE_PROXY, Wait.POD_NETWORK)
 
 
 class Waits:
@@ -56,6 +57,8 @@ class Waits:
         self.by_peer: dict[str, Wait] = {}
         self.next_deadline = math.inf
         """The time at which `update` may decide otherwise without any news."""
+        self.awaits_pod_network = has_booted
+        """The caller tests that from the first peer on, and resets this after `KUBE_PROXY_WAIT` at most."""
         self._kube_proxy_deadline: float | None = None
         self._bfd_deadlines: dict[_SessionKey, float] = {}
         """The end of each session's wait for BFD: infinity before it is up, and minus infinity afterwards."""
@@ -90,6 +93,8 @@ class Waits:
             has_no_routes = self._has_booted or (self._is_native and not peer.graceful_restart)
             if may_lack_rules and has_no_routes:
                 by_peer[peer.name] = Wait.KUBE_PROXY if others_have_kube_proxy else Wait.GOSSIP
+            elif self.awaits_pod_network:
+                by_peer[peer.name] = Wait.POD_NETWORK
             elif now < bfd_deadlines[key]:
                 by_peer[peer.name] = Wait.BFD
         self.by_peer, self._bfd_deadlines = by_peer, bfd_deadlines

@@ -113,6 +113,56 @@ async def test_after_a_boot_only_the_routes_of_other_nodes_wait_for_kube_proxy(n
         assert backend.services["tor"] == BOTH
 
 
+@pytest.fixture
+async def syns(node, monkeypatch):
+    """Give `web` a pod on iris2.  The list has the SYNs' targets, and `error` is their result."""
+
+    class Syns(list):
+        error = TimeoutError()
+
+    async def send(address, port, timeout, *, half_open):
+        sent.append((address, port, half_open))
+        return sent.error
+
+    sent = Syns()
+    monkeypatch.setattr("speaker.controlplane.bgp.pod_network.find_connect_error", send)
+    pods = [
+        {"addresses": ["10.1.0.1"], "nodeName": "iris1"},
+        {"addresses": ["10.2.0.1"], "nodeName": "iris2"},
+    ]
+    change = {"endpoints": pods, "ports": [{"port": 8080}]}
+    await node.cluster.api.patch(resources.ENDPOINT_SLICES, "web-1", change, namespace="default")
+    return sent
+
+
+@pytest.mark.parametrize("reply", [None, ConnectionRefusedError()])
+async def test_after_a_boot_the_routes_wait_until_a_pod_on_another_node_replies(node, syns, reply):
+    async with node.start() as backend:
+        await trio.sleep(15)
+        assert all(each == ONLY_SOLO for each in backend.history)
+        assert set(syns) == {("10.2.0.1", 8080, True)}
+        syns.error = reply
+        await trio.sleep(1)
+        assert backend.services["tor"] == BOTH
+
+
+async def test_the_wait_for_the_pod_network_has_a_limit_and_skips_restarts(node, syns):
+    async with node.start() as backend:
+        await trio.sleep(KUBE_PROXY_WAIT + 1)
+        assert backend.services["tor"] == BOTH
+    syns.clear()
+    async with node.start() as backend:
+        assert all(each == BOTH for each in backend.history)
+        assert not syns
+
+
+async def test_the_pods_of_a_dead_node_cause_no_wait(node, syns):
+    async with node.start():
+        await node.report_members(is_other_alive=False)
+        await trio.sleep(1)
+        assert [each.waits_until for each in node.speaker.program.bgp.sessions] == [""]
+
+
 async def test_the_wait_for_kube_proxy_has_a_limit(node):
     node.has_kube_proxy = False
     async with node.start() as backend:
