@@ -33,7 +33,7 @@ class StepName(StrEnum):
     NODE = "node"
     """Why the VIP is on this candidate."""
     SUBNET = "subnet"
-    """The only node with an interface in the VIP's subnet does not have the VIP."""
+    """The node that has the VIP has no interface in its subnet."""
     SPEAKERS = "speakers"
     GOSSIP = "gossip"
     """How many candidates work at the moment."""

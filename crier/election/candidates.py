@@ -5,7 +5,8 @@ that are down.  `owner.py` elects the owner among the candidates.
 
 - `NodeExclusion` names each rule that excludes a node.  `select_nodes` applies the rules that depend only on
   the node and the L2Advertisements.  `decide_candidates` applies the rules that also depend on the Service.
-- If a VIP lies in the subnet of some node's interface, nodes without such an interface are excluded, too.
+- Nodes that are not on the VIP's LAN (`subnets.py`) are only its *fallback*: one of them responds while no
+  candidate can.
 - `node_order` sorts the remaining nodes: first by `preferredNodeSelectors`, then the node on which the
   controller has placed the Service, then by MetalLB's hash.  Without a placement, the order is MetalLB's.
 
@@ -14,9 +15,6 @@ users.
 
 A *network ID* is a hash of the interface lists and subnets of a VIP.  A node that has lost eth1 tells its
 peers the IDs of the VIPs on eth1, and remains a candidate for those on eth0.
-
-Nodes may use different netmasks, so several subnets can contain one VIP: 192.0.2.10 lies in 192.0.2.0/24 and
-in 192.0.0.0/16.  A *zone* is a number for such a set of subnets, and has nothing to do with topology zones.
 """
 
 from __future__ import annotations
@@ -32,12 +30,12 @@ import msgspec
 
 from crier.election.candidate_list import Candidates
 from crier.election.reasons import NamedObstacle, Obstacle
-from crier.election.subnets import LOST, NO_ZONE, NO_ZONE6, OutsideSubnet, SubnetNodes, Zones, combine_reports
+from crier.election.subnets import NO_ZONE, NO_ZONE6, OutsideSubnet, SubnetNodes, Zones, combine_reports
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.endpoints import EndpointSlice, find_usable_endpoints
 from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, Node
-from crier.kube.model.node_subnets import NodeSubnet
+from crier.kube.model.node_subnets import LOST, PRIMARY, SERVED, NodeSubnet
 from crier.kube.model.service import Service
 
 
@@ -123,8 +121,12 @@ class NodeSelection:
     draining: Mapping[str, frozenset[str]] = field(default_factory=dict)
     """For each node that is drained of only some VIPs, these VIPs."""
     subnets: SubnetNodes = field(default_factory=SubnetNodes)
+    has_reports: bool = False
+    """False if no node has reported its subnets, or if the speakers elect as MetalLB does."""
     lan: tuple[str, ...] = ()
     """All subnets on the LAN of the Service's addresses, those with the most nodes first."""
+    fallback: NodeSelection | None = None
+    """The nodes that only the subnets exclude."""
     _within: dict[Zones, NodeSelection] = field(default_factory=dict, init=False, compare=False, repr=False)
     """Cache for the results of `restrict_to_subnets`."""
 
@@ -134,7 +136,7 @@ class NodeSelection:
         A node needs one for each VIP, because all VIPs of a Service are on one node.
         `zones`: the result of `SubnetNodes.find_zones`.
         """
-        if not any(zones):
+        if not any(zones) or not self.has_reports:
             return self
         if zones not in self._within:
             self._within[zones] = self._find_within(zones)
@@ -143,12 +145,12 @@ class NodeSelection:
     def _find_within(self, zones: Zones) -> NodeSelection:
         """Compute the result of `restrict_to_subnets`, with a network ID that also covers the subnets."""
         subnets = [self.subnets.subnets_of(zone) for zone in zones]
+        selected = frozenset(chain(*self.tiers))
         # Reversed, so that the reason names the subnet of the first address that a node lacks.
         outside = {
-            node: OutsideSubnet(containing[0])
-            for containing in reversed(subnets)
-            if containing
-            for node in self.subnets.nodes_outside(chain(*self.tiers), containing)
+            node: OutsideSubnet(self.subnets.zones[zone][0])
+            for zone in reversed(zones)
+            for node in self.subnets.find_nodes_outside(selected, zone)
         }
         names = " ".join(
             str(subnet)
@@ -158,11 +160,14 @@ class NodeSelection:
         if NO_ZONE6 in zones:
             # IPv6 can fail on an interface while IPv4 works, so such VIPs need their own network ID.
             names += " IPv6"
+        network_id = _hash(f"{self.network_id} {names}")
+        others = tuple(tier for nodes in self.tiers if (tier := nodes.intersection(outside)))
         return replace(
             self,
+            fallback=replace(self, tiers=others, network_id=_hash(f"{network_id}")) if others else None,
             tiers=tuple(tier for nodes in self.tiers if (tier := nodes.difference(outside))),
             excluded={**self.excluded, **outside},
-            network_id=_hash(f"{self.network_id} {names}"),
+            network_id=network_id,
             lan=tuple(map(str, self.subnets.find_lan(zones))),
         )
 
@@ -205,6 +210,7 @@ def select_nodes(
             name: node.drained for name, node in nodes.items() if node.drained and name not in excluded
         },
         subnets=_find_subnets(ads, nodes, options, subnets, frozenset(chain(*scores.values())), lan_prefixes),
+        has_reports=bool(subnets),
     )
 
 
@@ -260,9 +266,7 @@ def decide_lazily(
 ) -> ServiceDecision:
     """Do the same as `decide_candidates`, but with lazy `Candidates`, for a loop over all Services."""
     texts = format_unique_addresses(addresses)
-    # A subnet that only one node reports may be a network of its containers.  It must not take a working VIP
-    # from another node, so the zones depend on where the Service is placed.
-    zones = selection.subnets.find_zones(addresses, placed_on)
+    zones = selection.subnets.find_zones(addresses)
     selection = selection.restrict_to_subnets(zones)
     draining = selection.find_drained_nodes(texts)
     is_placed = placed_on in selection.excluded or any(placed_on in tier for tier in selection.tiers)
@@ -353,17 +357,20 @@ def _find_subnets(
     addresses = {name: nodes[name].internal_ips for name in reports if reports[name] or name in selected}
     # A node without a report may be in any subnet, so no subnet excludes it.
     without_report = frozenset(nodes.keys() - subnets.keys())
-    return combine_reports(reports, addresses, without_report, selected, lan_prefixes)
+    return combine_reports(reports, addresses, without_report, lan_prefixes)
 
 
 def _select_subnets(
-    ads: Sequence[L2Advertisement], node: Node, connected: Iterable[NodeSubnet]
+    ads: Sequence[L2Advertisement], node: Node, connected: Collection[NodeSubnet]
 ) -> list[NodeSubnet]:
     """Return those subnets of a node on whose interfaces an L2Advertisement lets it respond."""
     selecting = [ad for ad in ads if ad.selects_node(node.labels)]
-    return [
-        subnet
-        for subnet in connected
-        # `LOST` replaces the name if the node's interface in this subnet has failed.
-        if any(subnet.interface == LOST or ad.selects_interface(subnet.interface) for ad in selecting)
-    ]
+    allowed = [each for each in connected if any(ad.selects_interface(each.interface) for ad in selecting)]
+    networks = {each.network for each in allowed}
+    # These entries name no interface.
+    marks = (
+        each
+        for each in connected
+        if each.interface in (LOST, SERVED) or (each.interface == PRIMARY and each.network in networks)
+    )
+    return [*allowed, *marks] if selecting else []

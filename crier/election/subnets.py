@@ -1,25 +1,15 @@
-"""Finds the nodes that have an interface in the subnet of a VIP.
+"""Finds the nodes that are on the LAN of a VIP.  The others get it only if none of these can respond.
 
-Only such a node may announce the VIP by ARP or NDP, because clients look for it on that LAN.  `candidates.py`
-calls `combine_reports` with the subnets that the nodes have reported, and then `find_zones` for each Service.
-The reports can differ, so these rules protect VIPs that work:
+The evidence is what the nodes report (`crier/kube/model/node_subnets.py`):
 
-- Subnets on the same interface are on one LAN.  If node-1 gets a second address in 198.51.100.0/24 on eth0,
-  the other nodes on that LAN may still announce 198.51.100.7.
-- A subnet that a single node reports is weak evidence.  It may be a VPN or a network of containers that
-  covers the addresses of a pool.  So a new VIP in it goes to this node, but a VIP on another node stays
-  there.
-- The subnets of a node that is down, or whose interface is, still count.  So their VIPs do not move to a
-  network where no client finds them.
-- A node whose subnets are unknown, because it runs MetalLB's speaker, may be in any of them.
+- A node is on the LAN if it has a subnet that contains the VIP, or another subnet of the same LAN.  Subnets
+  on one interface are on one LAN.  The report also counts while the node is down.
+- That LAN is *certain* if several nodes report it, or if a node has its InternalIP or default route there.
+- Any other subnet may be a VPN that covers a pool.  So a node that has served clients stays on the LAN.
+- A node whose subnets are unknown, because it runs MetalLB's speaker, may be on any LAN.
 
-Thousands of VIPs lie in the same subnets, so each distinct set of subnets gets a number, its *zone*.  If
-node-1 and node-2 report 192.0.2.0/24, and node-3 has a wider netmask and reports 192.0.0.0/16:
-
-    VIP            subnets that contain it    zone
-    203.0.113.5    none                       0, which excludes no node
-    192.0.7.1      the /16                    1, which is *weak*: only one node reports it
-    192.0.2.10     the /24 and the /16        2
+Thousands of VIPs lie in the same subnets, so each distinct set of subnets gets a number, its *zone*.  With
+192.0.2.0/24 and 192.0.0.0/16, 192.0.7.1 is in one zone, 192.0.2.10 in another, and 203.0.113.5 in zone 0.
 """
 
 from __future__ import annotations
@@ -32,10 +22,7 @@ from typing import ClassVar, Final, NamedTuple, TypeAlias
 from msgspec import Struct
 
 from crier.kube.model.addresses import Address, Network, parse_valid_addresses
-from crier.kube.model.node_subnets import NodeSubnet
-
-LOST: Final = "-"
-"""Replaces the name of an interface if none of the node's interfaces in a subnet works now."""
+from crier.kube.model.node_subnets import LOST, PRIMARY, SERVED, NodeSubnet
 
 Zones: TypeAlias = tuple[int, ...]
 """For each address of a Service, the index of its subnets in `SubnetNodes.zones`, or `NO_ZONE6`."""
@@ -73,30 +60,30 @@ class SubnetNodes:
     """Nodes whose subnets are not known.  They can be in every subnet."""
     lans: Mapping[Network, tuple[Network, ...]] = field(default_factory=dict)
     """For each subnet all subnets on its LAN, those with the most nodes first."""
-    selected: frozenset[str] = frozenset()
-    """The nodes that the L2Advertisements select, and that are not excluded or drained of all VIPs."""
+    primary: frozenset[Network] = frozenset()
+    """The subnets of the interfaces that have their node's InternalIP or default route."""
+    served: Mapping[Network, frozenset[str]] = field(default_factory=dict)
+    """For each subnet, the nodes outside it that clients have asked for one of its VIPs."""
     failed: Mapping[Network, frozenset[str]] = field(default_factory=dict)
     """For each subnet, the nodes that have no working interface there now.  They can still be in `nodes`:
     speakers learn by gossip whether an interface works, which is faster than these reports."""
     zones: list[tuple[Network, ...]] = field(init=False, compare=False)
-    """The subnets of each zone, by the zone's number; zone 0 has none.  Within a zone, the subnets with the
-    most nodes come first, and among those the smallest.
-    """
+    """The subnets of each zone, by the zone's number: those with the most nodes first, then the smallest."""
+    certain_zones: frozenset[int] = field(init=False, compare=False)
     _intervals_by_version: Mapping[int, _Intervals] = field(init=False, compare=False)
-    _weak_zone_reporters: Mapping[int, str] = field(init=False, compare=False)
-    """For each zone that only one node reports, the name of that node."""
 
     def __post_init__(self) -> None:
         """Cut the address space at the subnets' bounds, so that `find_zones` needs one binary search."""
         zone_indexes: dict[tuple[Network, ...], int] = {(): NO_ZONE}
         intervals = {version: self._cut_into_zones(version, zone_indexes) for version in (4, 6)}
-        sole_reporters = {}
-        for subnets, zone in zone_indexes.items():
-            if len(nodes := self.nodes_inside(subnets)) == 1:
-                (sole_reporters[zone],) = nodes
+        certain = frozenset(zone for subnets, zone in zone_indexes.items() if self._is_certain(subnets))
         object.__setattr__(self, "zones", list(zone_indexes))
+        object.__setattr__(self, "certain_zones", certain)
         object.__setattr__(self, "_intervals_by_version", intervals)
-        object.__setattr__(self, "_weak_zone_reporters", sole_reporters)
+
+    def _is_certain(self, subnets: Sequence[Network]) -> bool:
+        reporters = _unite(self.nodes, subnets) | _unite(self.failed, subnets)
+        return len(reporters) > 1 or not self.primary.isdisjoint(subnets)
 
     def _cut_into_zones(self, version: int, zone_indexes: dict[tuple[Network, ...], int]) -> _Intervals:
         """Return the intervals of one IP version.  Add the new zones to `zone_indexes`."""
@@ -109,62 +96,36 @@ class SubnetNodes:
         zones = [NO_ZONE]
         for start in starts:
             containing = tuple(subnet for subnet, first, last in ranges if first <= start <= last)
+            if not self.primary.isdisjoint(containing):  # then a single node's other subnet is a VPN
+                containing = tuple(subnet for subnet in containing if self._is_certain([subnet]))
             zones.append(zone_indexes.setdefault(containing, len(zone_indexes)))
         return _Intervals(starts, zones)
 
     def subnets_of(self, zone: int) -> tuple[Network, ...]:
         return () if zone == NO_ZONE6 else self.zones[zone]
 
-    def find_zones(self, addresses: Iterable[Address], placed_on: str = "") -> Zones:
-        """Return the zone of each address.
-
-        `placed_on` is the node that has the Service now, or "".  A weak zone that another node reports must
-        not take the Service from it, so the address then counts as being in no zone.
-        """
+    def find_zones(self, addresses: Iterable[Address]) -> Zones:
+        """Return the zone of each address."""
         located: list[int] = []
         for address in addresses:
             starts, zones = self._intervals_by_version[address.version]
             zone = zones[bisect_right(starts, int(address))]
-            sole_reporter = self._weak_zone_reporters.get(zone)
-            if sole_reporter not in (None, placed_on) and self._may_keep_vips(zone, placed_on):
-                zone = NO_ZONE
-            # `selected` is empty if no node has reported subnets.  Then IPv6 gets no special zone either.
-            if zone == NO_ZONE and address.version == 6 and self.selected:
-                zone = NO_ZONE6
-            located.append(zone)
+            located.append(NO_ZONE6 if zone == NO_ZONE and address.version == 6 else zone)
         return tuple(located)
 
-    def _may_keep_vips(self, zone: int, node: str) -> bool:
-        """Return False if the node may not announce VIPs, or has lost its own interface in this zone."""
-        lost = (self.failed.get(subnet, frozenset()) for subnet in self.zones[zone])
-        return node in self.selected and not any(node in nodes for nodes in lost)
-
-    def find_single_reporter(self, addresses: Iterable[Address]) -> tuple[Network, str] | None:
-        """Return the subnet and the only reporter of the first address in a weak zone; else None."""
-        zones = (zone for zone in self.find_zones(addresses) if zone in self._weak_zone_reporters)
-        return next(((self.zones[zone][0], self._weak_zone_reporters[zone]) for zone in zones), None)
-
-    def has_several_reporters(self, zone: int) -> bool:
-        """Return whether several nodes report subnets of this zone.  Then VIPs are only announced there."""
-        return zone > NO_ZONE and zone not in self._weak_zone_reporters
-
     def has_same_zones_as(self, other: SubnetNodes) -> bool:
-        """Return whether `find_zones` and `has_several_reporters` have the same results for both."""
-        if (self.zones, self._weak_zone_reporters) != (other.zones, other._weak_zone_reporters):
-            return False
-        if bool(self.selected) != bool(other.selected):  # decides between zone 0 and `NO_ZONE6`
-            return False
-        # Apart from that, `find_zones` reads these two fields only for weak zones.
-        return not self._weak_zone_reporters or (self.selected, self.failed) == (other.selected, other.failed)
+        return (self.zones, self.certain_zones) == (other.zones, other.certain_zones)
 
-    def nodes_inside(self, subnets: Iterable[Network]) -> frozenset[str]:
-        """Return the nodes that have an interface in one of these subnets."""
-        return frozenset().union(*(self.nodes[subnet] for subnet in subnets))
-
-    def nodes_outside(self, nodes: Iterable[str], subnets: Sequence[Network]) -> Iterable[str]:
-        """Return the nodes that have no interface in any of these subnets."""
-        inside = self.unknown | self.nodes_inside(subnets)
-        return [node for node in nodes if node not in inside]
+    def find_nodes_outside(self, nodes: frozenset[str], zone: int) -> frozenset[str]:
+        """Return those of the nodes that are not on the LAN of a zone."""
+        subnets = self.subnets_of(zone)
+        inside = _unite(self.nodes, subnets)
+        if zone not in self.certain_zones:
+            # Gossip reports a failed interface only for a certain LAN.
+            down = self.find_nodes_with_interface_down([zone])
+            if not (inside := (inside | _unite(self.served, subnets)) - down):
+                return nodes & down
+        return nodes - inside - self.unknown
 
     def find_nodes_with_interface_down(self, zones: Iterable[int]) -> frozenset[str]:
         """Return the nodes that have no working interface for one of a Service's addresses now."""
@@ -181,29 +142,24 @@ class SubnetNodes:
 
     def find_lan(self, zones: Iterable[int]) -> tuple[Network, ...]:
         """Return the subnets on the LAN of a Service's addresses, the best ones first."""
-        containing = [
-            subnet
-            for zone in zones
-            for subnet in self.subnets_of(zone)
-            # A weak zone counts, too, if a further node was in the subnet, and has lost its interface there.
-            if self.has_several_reporters(zone) or self.failed.get(subnet, frozenset()) - self.nodes[subnet]
-        ]
-        return tuple(
-            dict.fromkeys(each for subnet in containing for each in self.lans.get(subnet, (subnet,)))
-        )
+        containing = (each for zone in zones if zone in self.certain_zones for each in self.zones[zone])
+        return tuple(dict.fromkeys(each for subnet in containing for each in self.lans[subnet]))
+
+
+def _unite(nodes: Mapping[Network, frozenset[str]], subnets: Iterable[Network]) -> frozenset[str]:
+    return frozenset[str]().union(*(nodes.get(subnet, ()) for subnet in subnets))
 
 
 def combine_reports(
     reports: Mapping[str, Iterable[NodeSubnet]],
     addresses: Mapping[str, Iterable[str]],
     unknown: frozenset[str],
-    selected: frozenset[str],
     lan_prefixes: Collection[Network] = (),
 ) -> SubnetNodes:
     """Return the nodes in each subnet.
 
     `reports`: the subnets of each node.  `addresses`: the addresses of each node, as Kubernetes knows them.
-    `unknown`, `selected`: see `SubnetNodes`.
+    `unknown`: see `SubnetNodes`.
     `lan_prefixes`: the IPv6 prefixes that pools have taken from router advertisements.  Being on the same
     LAN is not enough for these: a node without an address in one ignores the router, and reaches no client.
     """
@@ -224,7 +180,8 @@ def combine_reports(
         nodes[subnet] = frozenset(reported.nodes[subnet].union(*on_same_lan))
         lans[subnet] = _sort_lan(subnet, lan, members)
     failed = {subnet: frozenset(names) for subnet, names in reported.lost.items()}
-    return SubnetNodes(nodes, unknown, lans, selected, failed)
+    served = {each: frozenset(node for node, vip in reported.served if vip in each) for each in nodes}
+    return SubnetNodes(nodes, unknown, lans, frozenset(reported.primary), served, failed)
 
 
 def _find_overlapping(subnets: Collection[Network]) -> dict[Network, list[Network]]:
@@ -256,16 +213,19 @@ class _ReportsBySubnet:
         """The nodes whose interfaces in the subnet do not work now."""
         self.lans: dict[Network, dict[Network, None]] = {}
         """The subnets of the same IP version that share an interface with the subnet, as an ordered set."""
+        self.primary: set[Network] = set()
+        self.served: list[tuple[str, Address]] = []
         for node, subnets in reports.items():
             self._add_node(node, subnets)
 
     def _add_node(self, node: str, subnets: Iterable[NodeSubnet]) -> None:
         by_interface: dict[str, list[Network]] = {}
         for subnet, interface in subnets:
-            if interface == LOST:
-                self.lost.setdefault(subnet, set()).add(node)
-            else:
-                by_interface.setdefault(interface, []).append(subnet)
+            by_interface.setdefault(interface, []).append(subnet)
+        for subnet in by_interface.pop(LOST, ()):
+            self.lost.setdefault(subnet, set()).add(node)
+        self.served += ((node, each.network_address) for each in by_interface.pop(SERVED, ()))
+        self.primary.update(by_interface.pop(PRIMARY, ()))
         for connected in by_interface.values():
             for subnet in connected:
                 self.nodes.setdefault(subnet, set()).add(node)

@@ -1,7 +1,6 @@
 """Finds the subnets to which each node is connected, from the annotations of the speakers' Leases.
 
-A Service address in such a subnet is announced in layer 2 only by the nodes in that subnet.  The controller,
-the speakers and the command `crier` all call this, and so agree on these nodes.
+The controller, the speakers and the command `crier` all call this, and so agree on the nodes on a VIP's LAN.
 """
 
 from __future__ import annotations
@@ -21,8 +20,7 @@ def find_node_subnets(
 ) -> Mapping[str, tuple[NodeSubnet, ...]]:
     """Return the subnets of each of these nodes whose speaker has published them.
 
-    The subnets of a node also count while its speaker does not run: the node may return, and meanwhile no
-    node outside these subnets could serve their addresses.
+    The subnets of a node also count while its speaker does not run: the node may return.
     """
     existing = frozenset(nodes)
     subnets = {}

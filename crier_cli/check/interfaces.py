@@ -42,7 +42,8 @@ class NodeInterfaces:
     def __init__(self, cluster: ClusterState, hosts: Mapping[str, HostDocument]) -> None:
         self._usable = {node: tuple(_list_usable(host)) for node, host in hosts.items()}
         self._subnets = find_node_subnets(cluster.nodes, cluster.leases)
-        self._networks = {each.network for subnets in self._subnets.values() for each in subnets}
+        networks = {each.network for subnets in self._subnets.values() for each in subnets}
+        self._networks = {each for each in networks if each.num_addresses > 1}  # the rest are no subnets
         self._judge_node = cache(self._find_reach_of_node)
 
     def find_reach(self, choices: Choices, address: Address) -> Reach:

@@ -22,6 +22,7 @@ from crier.election.move_causes import MoveCause
 from crier.election.moves import Move
 from crier.election.ranking import Reason
 from crier.election.reason_texts import describe_owner
+from crier.election.subnets import OutsideSubnet
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.move_history import MAX_MOVES
@@ -39,6 +40,9 @@ class OwnerExplainer:
 
     def list_steps(self, vips: Sequence[VipLine]) -> Iterator[Finding]:
         """Yield the line about the owner, and the warnings about its choice; nothing without an owner."""
+        if isinstance(exclusion := self._decision.excluded.get(self._owner), OutsideSubnet):
+            yield explain_owner_outside_subnet(self._owner, str(exclusion.subnet))
+            return
         if not self._decision.candidates or not self._owner:
             return
         yield from check_node_annotation(self._cluster, self._service)
@@ -54,19 +58,6 @@ class OwnerExplainer:
             yield step_finding(StepName.SESSIONS, "ok", f"{self._owner}: {self._describe_due_move(due)}")
         else:
             yield step_finding(StepName.NODE, "ok", f"{choice}; {self._describe_due_move(due)}")
-        yield from self._check_subnet()
-
-    def _check_subnet(self) -> Iterator[Finding]:
-        """Warn if only one node has an interface in the subnet of the addresses, and it is not the owner."""
-        plan = self._election.plan
-        # `planned` has the Service's addresses (`ips`), and the index of its L2Advertisements.
-        planned = plan.services[self._service.key]
-        # The subnets of the nodes that these L2Advertisements select.
-        node_subnets = plan.selections[planned.selection_index].subnets
-        if subnet_with_one_node := node_subnets.find_single_reporter(planned.ips):
-            subnet, node = subnet_with_one_node
-            if node != self._owner:
-                yield explain_owner_outside_subnet(self._owner, str(subnet), node)
 
     def _describe_reason(self, vips: Sequence[VipLine]) -> str:
         """Return the reported reason, or that of `election` if the owner's speaker does not answer."""

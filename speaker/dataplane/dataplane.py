@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from functools import partial
+from ipaddress import ip_address
 from typing import Final
 
 import trio
@@ -131,6 +132,7 @@ class DataPlane:
             on_links_changed=self._on_links_changed,
             on_addresses=self._on_node_addresses,
             on_node_replied=self._on_node_replied,
+            on_request=self._on_request,
         )
         self.bfd = bfd.Sessions(
             changed=lambda: self.reports.outbox.request_snapshot("bfd"),
@@ -166,7 +168,7 @@ class DataPlane:
     def _make_gossip(self, config: Config) -> Gossip:
         return Gossip(
             config,
-            opened=lambda: self._perform(self.core.handle_gossip_open(trio.current_time())),
+            opened=self._on_gossip_open,
             joined=self._on_joined,
             on_event=self._on_gossip_event,
             hooks=self,
@@ -243,6 +245,11 @@ class DataPlane:
 
     # ----------------------------------------------------------------------------------- from gossip
 
+    def _on_gossip_open(self) -> None:
+        assert self.gossip is not None
+        self.core.own.gossip_address = self.gossip.address
+        self._perform(self.core.handle_gossip_open(trio.current_time()))
+
     def _on_joined(self, has_list: bool) -> None:
         """Handle the join.  `has_list` is False if no peer has sent its list of members yet."""
         self._perform(self.core.handle_joined(trio.current_time(), has_list=has_list))
@@ -293,22 +300,32 @@ class DataPlane:
             log.debug("vip_used", address=vip, mac=sender.mac, speaker=sender.speaker, use=use.name)
             self._perform(self.core.handle_vip_frame(vip, sender, use, now))
 
+    def _on_request(self, address: bytes, mac: bytes, interface: str) -> None:
+        """Note the first VIP of each block for which a client asks: this node is on that VIP's LAN.
+
+        An interface without an address proves nothing, because `rp_filter` drops what arrives there.
+        """
+        key = len(address), block(address)
+        if key in self.reports.served or interface not in self.l2.subnets.working:
+            return
+        is_own = any(mac == link.mac for link in self.l2.lan_links)
+        if not is_own and self._macs.identify(mac, trio.current_time()).speaker is None:
+            self.reports.served[key] = str(ip_address(address))
+            self.reports.outbox.request_snapshot("addresses")
+
     def _on_node_replied(self, address: bytes, mac: bytes, interface: str) -> None:
         """Handle the reply to a request for another node's own address, or for a gateway."""
         self.core.handle_control_reply(Target(address, mac), interface)
 
     def _on_node_addresses(self, addresses: Mapping[str, str]) -> None:
         """Handle a change of the node's own IP addresses.  `addresses`: the interface of each."""
-        is_lost = False
         if self._has_vips_on_loopback:
             # This speaker has put its VIPs on `lo`.  As the node's own addresses, they would get no ARP
             # replies from it.
             addresses = {address: name for address, name in addresses.items() if name != "lo"}
         elif self.gossip is not None:
             self.gossip.set_node_addresses(addresses)
-            is_lost = bool(self.gossip.lost_address)
-        now = trio.current_time()
-        self._perform(self.core.set_node_addresses(addresses, now, has_lost_gossip_address=is_lost))
+        self._perform(self.core.set_node_addresses(addresses, trio.current_time()))
 
     def _on_links_changed(self) -> None:
         self.reports.update_links()

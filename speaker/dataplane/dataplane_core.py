@@ -463,17 +463,10 @@ class DataPlaneCore:
         """Handle the count of received frames.  If it stalls after a peer's loss, this node seems cut off."""
         self.ownership.handle_frame_count(frames, now)
 
-    def set_node_addresses(
-        self, addresses: Mapping[str, str], now: float, *, has_lost_gossip_address: bool = False
-    ) -> Effects:
-        """Apply the node's own IP addresses.  `addresses`: the interface of each.
-
-        `has_lost_gossip_address`: gossip's address was replaced, so this speaker responds for no VIP.
-        """
+    def set_node_addresses(self, addresses: Mapping[str, str], now: float) -> Effects:
+        """Apply the node's own IP addresses.  `addresses`: the interface of each."""
         self.own.addresses = addresses
         self.peers.own_addresses = frozenset(map(ip_to_bytes, addresses))
-        if self._has_gossip:
-            self.peers.is_disabled, self.peers.is_outdated = has_lost_gossip_address, True
         yield from self._emit(self.ownership.update_node_addresses(addresses, now), now)
         yield Snapshot.ADDRESSES
 
@@ -491,7 +484,7 @@ class DataPlaneCore:
         if not self._has_gossip:
             return
         metadata = msgspec.structs.replace(
-            self.own.build_metadata(now),
+            self.own.build_metadata(now, is_only_node=self.desired.node_count == 1),
             failover_ms=self.failover.setting_for_gossip,  # `--failover-time`; 0 for the default
             # The speaker obeys the controller's choice of a node for each VIP.
             follows_placement=not self._settings.metallb_election,

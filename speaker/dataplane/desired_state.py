@@ -75,7 +75,7 @@ class DecodedState:
 
     entries: CopyOnWriteDict[str, tuple[Vip, ...]] = field(default_factory=CopyOnWriteDict)
     """The `Vip` entries of the desired state, by address.  An address has several if Services share it but
-    differ in candidates."""
+    differ in candidates, or if it has a fallback."""
     vip_text_by_bytes: CopyOnWriteDict[bytes, str] = field(default_factory=CopyOnWriteDict)
     """The text of each address, by its bytes."""
     kinds: dict[_VipKind, tuple[int, Vip]] = field(default_factory=dict)
@@ -101,11 +101,13 @@ class DecodedState:
         """Add an entry with candidates.  `node`: the name of this node.  Raises MessageError."""
         if (known := self.vip_text_by_bytes.setdefault(address, vip.address)) != vip.address:
             raise MessageError(f"vips: {vip.address!r} and {known!r} are the same address")
-        self.entries[vip.address] = (*self.entries.get(vip.address, ()), vip)
-        kind = _VipKind.of(vip, address, node)
-        count, example = self.kinds.get(kind, (0, vip))
-        self.kinds[kind] = count + 1, example
-        self._count_in_block(address, 1)
+        added = (vip, vip.fallback) if vip.fallback else (vip,)
+        self.entries[vip.address] = (*self.entries.get(vip.address, ()), *added)
+        for entry in added:
+            kind = _VipKind.of(entry, address, node)
+            count, example = self.kinds.get(kind, (0, entry))
+            self.kinds[kind] = count + 1, example
+            self._count_in_block(address, 1)
 
     def remove(self, address: str, node: str) -> None:
         """Remove all entries of an address, if it has any."""

@@ -81,7 +81,6 @@ async def serve(
         if dataplane.gossip is not None:
             assert config is not None
             program.start_soon(_run_gossip, dataplane.gossip, config.keyring, settings.gossip_key_file)
-            program.start_soon(_end_without_address, dataplane.gossip)
         program.start_soon(controlplane.run)
         program.start_soon(pings.run)
         program.start_soon(dataplane.bfd.run)
@@ -124,16 +123,6 @@ async def _run_gossip(gossip: Gossip, keyring: Keyring | None, file: Path | None
         if not keyring:
             log.warning("gossip_not_encrypted", why="no --ml-secret-key-path, or an empty key")
         nursery.start_soon(gossip.run)
-
-
-async def _end_without_address(gossip: Gossip) -> None:
-    """Raise OSError once the node has lost its gossip address.  The restarted speaker gets the new one.
-
-    No handover is possible, and the other speakers have taken over the VIPs already.
-    """
-    why = f"--ml-bindaddr: {await gossip.wait_for_lost_address()}; start with the node's address"
-    log.error("address_lost", why=why)
-    raise OSError(why)
 
 
 async def _leave(dataplane: DataPlane, controlplane: Supervisor, reboot_check: RebootCheck) -> None:

@@ -9,14 +9,16 @@ candidates.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
+
+from msgspec.structs import replace
 
 from crier.election.node_order import sort_by_metallb_hash, sort_candidates
-from speaker.ipc.messages import GroupedVip, GroupedVips, LazyGroupedVips, Vip
+from speaker.ipc.messages import GroupedVip, GroupedVips, LazyGroupedVips, NodeGroup, Vip
 
 
 def add_candidates(
-    vip: GroupedVip, cluster: GroupedVips | LazyGroupedVips, order: Iterable[str]
+    vip: GroupedVip, cluster: GroupedVips | LazyGroupedVips, order: Sequence[str]
 ) -> Vip | None:
     """Return the VIP with its candidates, or None if it has none.  Raises IndexError if its group is missing.
 
@@ -25,6 +27,14 @@ def add_candidates(
     group = cluster.groups[vip.group]
     # The node that the controller has chosen comes first in its tier.  "" if it chose none, or a deleted one.
     placed_on = vip.placed_on if vip.placed_on in cluster.nodes else ""
+    inside = _make_entry(vip, group, placed_on, order)
+    if group.fallback is None:
+        return inside
+    outside = _make_entry(replace(vip, in_subnet=False), group.fallback, placed_on, order)
+    return replace(inside, fallback=outside) if inside else outside
+
+
+def _make_entry(vip: GroupedVip, group: NodeGroup, placed_on: str, order: Sequence[str]) -> Vip | None:
     # Sort the group's nodes by tier, and within a tier by `order`.  `only_on` and `not_on` narrow the group
     # for this VIP.  The resulting `tiers` are the sizes of the tiers.
     candidates, tiers = sort_candidates(order, group.tiers, placed_on, only_on=vip.only_on, not_on=vip.not_on)

@@ -20,6 +20,7 @@ from scapy.layers.inet6 import ICMPv6ND_NA
 from scapy.layers.l2 import ARP
 from scapy.utils import rdpcap
 
+from crier.kube.model.node_subnets import LOST, PRIMARY, SERVED
 from lab.cluster import Cluster, ClusterSettings
 from lab.host import netns, run_directory
 from lab.lan import Lan
@@ -169,8 +170,10 @@ class Lab:
         for node, text in self.published().items():
             for entry in filter(None, text.split(",")):
                 network, _, interface = entry.partition("=")
-                # "-" says that no interface in the subnet works.  A node may list its other subnets, too.
-                if interface != "-" and (subnet := subnet_of(network.partition("/")[0])):
+                # Some entries name no interface.  A node may list its other subnets, too.
+                if interface not in (LOST, PRIMARY, SERVED) and (
+                    subnet := subnet_of(network.partition("/")[0])
+                ):
                     found[subnet].add((node, interface))
         return found
 

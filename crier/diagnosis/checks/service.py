@@ -84,10 +84,9 @@ def check_node_annotation(cluster: ClusterState, service: Service) -> Iterator[F
         yield step_finding(StepName.NODE, "warning", text, grade="follows")
 
 
-def explain_owner_outside_subnet(owner: str, subnet: str, node_in_subnet: str) -> Finding:
-    """Return the warning if the only node with an interface in the Service's subnet is not the owner."""
-    text = f"only {node_in_subnet} has an interface in {subnet}, but the addresses stay on {owner}"
-    text += f"; {NODE_ANNOTATION}={node_in_subnet} moves them"
+def explain_owner_outside_subnet(owner: str, subnet: str) -> Finding:
+    """Return the warning for an owner that is only the fallback."""
+    text = f"{owner} has no interface in {subnet}, and answers only because no node in that subnet can"
     return step_finding(StepName.SUBNET, "warning", text, grade="seen")
 
 

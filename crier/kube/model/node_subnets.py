@@ -1,8 +1,7 @@
 """Encodes and decodes the subnets to which each node is connected.
 
-A Service address in such a subnet is announced in layer 2 only by the nodes in that subnet.  Each speaker
-publishes the subnets of its interfaces to the pools' LANs, in an annotation of its Lease.  An empty text
-means that there is none.  MetalLB's speakers publish nothing.
+Each speaker publishes the subnets of its interfaces to the pools' LANs, in an annotation of its Lease.  An
+empty text means that there is none.  MetalLB's speakers publish nothing.
 """
 
 from __future__ import annotations
@@ -18,6 +17,14 @@ from crier.kube.model.node_addresses import MAX_INTERFACE
 
 MAX_SUBNETS: Final = 256
 """Limit for the entries in one annotation.  With more, the node's subnets count as unknown."""
+
+LOST: Final = "-"
+"""Replaces the name of an interface if none of the node's interfaces in the subnet works now."""
+# These two replace it, too.  They are too long for a name, so older speakers ignore their entries.
+PRIMARY: Final = "primary-interface"
+"""An interface in the subnet has the node's InternalIP or default route."""
+SERVED: Final = "has-served-clients"
+"""The entry is a single address: a VIP outside the node's subnets for which a client has asked the node."""
 
 
 class NodeSubnet(NamedTuple):
@@ -44,7 +51,8 @@ def parse_annotation(text: str) -> tuple[NodeSubnet, ...]:
     subnets: list[NodeSubnet] = []
     for entry in text.split(",", MAX_SUBNETS)[:MAX_SUBNETS]:
         network, _, interface = entry.strip().partition("=")
-        if "/" in network and 0 < len(interface) <= MAX_INTERFACE and interface.isprintable():
+        is_name = 0 < len(interface) <= MAX_INTERFACE and interface.isprintable()
+        if "/" in network and (is_name or interface in (PRIMARY, SERVED)):
             with suppress(ValueError):
                 subnets.append(NodeSubnet(ip_network(network), interface))
     return tuple(subnets)

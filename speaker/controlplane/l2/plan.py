@@ -257,8 +257,7 @@ class L2Planner:
             set_or_remove(services, key, planned)
         self._vips.merge_changes(lambda key: services[key].service.created)
         selected = (self._selections[ads].restrict_to_subnets(zones) for ads, zones in self._groups)
-        groups = tuple(NodeGroup(each.tiers, each.interfaces, each.network_id, each.lan) for each in selected)
-        grouped = GroupedVips(frozenset(self._nodes), groups, self._vips.vips)
+        grouped = GroupedVips(frozenset(self._nodes), tuple(map(_make_group, selected)), self._vips.vips)
         return L2Plan(
             grouped,
             services if updates else self._plan.services,
@@ -370,18 +369,21 @@ class L2Planner:
     def _assign_groups(self, planned: PlannedService) -> PlannedService:
         """Set each VIP's group, and `not_on`: the nodes from which `crier drain` has removed the Service."""
         selection = self._selections[planned.selection_index]
-        # A subnet that only one node reports may be a VPN.  So it does not take a Service from its present
-        # node, and does not set `in_subnet`, which limits the replies to the interfaces in the subnet.
-        zones = selection.subnets.find_zones(planned.ips, planned.placed_on)
+        zones = selection.subnets.find_zones(planned.ips)
         group = self._groups.setdefault((planned.selection_index, zones), len(self._groups))
         not_on = selection.find_drained_nodes(planned.addresses)
         vips = [
             msgspec.structs.replace(
-                vip, group=group, not_on=not_on, in_subnet=selection.subnets.has_several_reporters(zone)
+                vip, group=group, not_on=not_on, in_subnet=zone in selection.subnets.certain_zones
             )
             for vip, zone in zip(planned.vips, zones, strict=True)
         ]
         return msgspec.structs.replace(planned, vips=tuple(vips))
+
+
+def _make_group(selection: NodeSelection) -> NodeGroup:
+    fallback = _make_group(selection.fallback) if selection.fallback else None
+    return NodeGroup(selection.tiers, selection.interfaces, selection.network_id, selection.lan, fallback)
 
 
 def _is_up_to_date(

@@ -53,6 +53,7 @@ from speaker.dataplane.l2.routes import Gateway, KernelRoutes
 from speaker.dataplane.l2.sockets import AddressFilter, Full, PacketSockets
 from speaker.dataplane.l2.stalls import Stalls
 from speaker.dataplane.l2.subnets import Subnets, find_lost
+from speaker.dataplane.l2.topology import Reach
 
 log = logs.get(__name__)
 
@@ -77,6 +78,9 @@ announced the VIP, replied for it, or probed for it."""
 
 OnNodeReplied = Callable[[bytes, bytes, str], None]
 """Called when another node replies to a control, with the IP address, the MAC address and the interface."""
+
+OnRequest = Callable[[bytes, bytes, str], None]
+"""Called after a reply for a VIP, with the VIP, the requester's MAC address, and the interface."""
 
 OnLinksChanged = Callable[[], None]
 """Called when the interfaces, their carriers or their subnets may have changed."""
@@ -105,6 +109,7 @@ class Layer2Driver:
         on_links_changed: OnLinksChanged,
         on_addresses: OnAddresses = lambda _: None,
         on_node_replied: OnNodeReplied = lambda *_: None,
+        on_request: OnRequest = lambda *_: None,
     ) -> None:
         self.layer2 = Layer2(budget)
         self.carrier = CarrierMonitor()
@@ -118,7 +123,7 @@ class Layer2Driver:
         """VIPs whose frame counters have changed since the set was last cleared."""
         self._on_used, self._on_node_replied = on_used, on_node_replied
         self._on_link_event, self._on_links_changed = on_link_event, on_links_changed
-        self._on_addresses = on_addresses
+        self._on_addresses, self._on_request = on_addresses, on_request
         self._node_addresses: dict[str, str] = {}
         self._table = LinkTable(excluded)
         self._sockets: dict[int, PacketSockets] = {}
@@ -332,6 +337,7 @@ class Layer2Driver:
             without_ipv6=frozenset(ipv4 - ipv6),
             links=frozenset(link.name for link in links),
             lost=self._find_lost_subnets(interfaces),
+            tunnels=frozenset(link.name for link in links if link.reach is Reach.TUNNEL),
         )
 
     def _find_lost_subnets(self, present: Mapping[Subnet, tuple[str, ...]]) -> dict[Subnet, tuple[str, ...]]:
@@ -432,6 +438,7 @@ class Layer2Driver:
                 self.vips_with_new_counts.add(response.address)
                 if self._send(sockets, response.frame):
                     counter.responses_sent += 1
+                    self._on_request(response.address, response.frame[:6], sockets.link.name)
             # Another host or speaker uses a VIP.  Its frame may also be a request that needs a reply.
             elif isinstance(response, UsedByOther):
                 if response.reply is not None:

@@ -40,19 +40,19 @@ class LinkState(msgspec.Struct, frozen=True):
         macs = {link.mac for link in self.links if link.name == interface}
         return {interface, *(link.name for link in self.links if link.mac in macs)}
 
-    def has_failed(self, vip: Vip, now: float) -> bool:
+    def has_failed(self, vip: Vip, now: float, *, is_only_node: bool = False) -> bool:
         """Return whether the interfaces of this node for a VIP have failed.
 
-        If the VIP lies in a subnet that several nodes have (`in_subnet`), this node's interface on that LAN
-        must work.  `vip.subnets` lists the LAN's subnets, and the first that this node has selects the
-        interface.  For other VIPs, any interface that the L2Advertisements allow will do.
+        If the VIP's LAN is certain (`in_subnet`), this node's interface on that LAN must work.  `vip.subnets`
+        lists the LAN's subnets, and the first that this node has selects the interface.  For other VIPs, and
+        if no other node could do better, any interface that the L2Advertisements allow will do.
 
         An interface works if it has a carrier, and for IPv6 also a link-local address.  After a failure, it
         must have had them for a second.
         """
         address = ip_to_bytes(vip.address)
         names = None if vip.interfaces is None else frozenset(vip.interfaces)
-        if vip.in_subnet:
+        if vip.in_subnet and not is_only_node:
             return not self.subnets.has_working_interface(address, names, parse_subnets(vip.subnets))
         # A node reports a failure to its peers for all VIPs with the same `network_id`, a hash of their
         # interfaces and subnets.  VIPs that may use any interface have the ID 0, in both IP versions.  A

@@ -57,6 +57,10 @@ class Link:
     """Where the interface leads: to a LAN, through a tunnel, or only to pods."""
     bridge_ports: tuple[int, ...] = field(default=(), compare=False)
     """The indexes of a bridge's ports, first those that lead to a LAN."""
+    parent: str = ""
+    """For a macvlan, the interface below it, which never hears the other macvlans on it, such as a pod's."""
+    siblings: frozenset[Subnet] = frozenset()
+    """The addresses of these other macvlans: what the kernel routes through this one, and not the parent."""
 
     @property
     def on_lan(self) -> bool:
@@ -248,7 +252,7 @@ class LinkTable:
     def list_usable_links(self, routes: Mapping[int, AbstractSet[Subnet]] = NO_ROUTES) -> tuple[Link, ...]:
         """Return the interfaces on which VIPs are announced, sorted by index.  `routes`: see `subnets`."""
         topology = self._find_topology(routes)
-        links = (self._qualify(self._links[index], topology) for index in sorted(self._not_excluded))
+        links = (self._qualify(self._links[index], topology, routes) for index in sorted(self._not_excluded))
         return tuple(link for link in links if link is not None and self._excluded.keep(link))
 
     def addresses(self) -> dict[str, str]:
@@ -291,7 +295,9 @@ class LinkTable:
         routed = {index for index, subnets in routes.items() if any(each.can_have_vips for each in subnets)}
         return Topology(self._links, self._had_subnet | routed)
 
-    def _qualify(self, seen: LinkSeen, topology: Topology) -> Link | None:
+    def _qualify(
+        self, seen: LinkSeen, topology: Topology, routes: Mapping[int, AbstractSet[Subnet]]
+    ) -> Link | None:
         """Return the interface as a `Link`; None if it is down, or can do neither ARP nor NDP."""
         if not seen.flags & _IFF_UP or not _can_announce(seen):
             return None
@@ -299,6 +305,8 @@ class LinkTable:
         source = self._link_local(seen.index)
         if not does_arp and not source:
             return None
+        parent = self._links.get(seen.lower) if seen.kind == "macvlan" else None
+        own_routes = frozenset(routes.get(seen.index, ()) if parent else ())
         return Link(
             index=seen.index,
             name=seen.name,
@@ -310,6 +318,8 @@ class LinkTable:
             ports=tuple(sorted(self._find_bonded(seen, topology) - {seen.mac})),
             reach=topology.reach(seen),
             bridge_ports=tuple(topology.bridge_ports(seen)),
+            parent=parent.name if parent else "",
+            siblings=own_routes.difference(routes.get(seen.lower, ())),
         )
 
     def _has_carrier(self, link: LinkSeen) -> bool:

@@ -22,6 +22,7 @@ from msgspec import Struct, field
 
 from crier.net import arp, ndp
 from crier.net.ethernet import BROADCAST, BadFrame, is_group
+from speaker.dataplane.l2.links import Subnet
 
 
 class Drop(Enum):
@@ -90,6 +91,14 @@ class ReplyTables(Struct):
     """Addresses of the nodes that get a control."""
     own_macs: AbstractSet[bytes] = frozenset()
     """MAC addresses of all interfaces of this node, since two may be on one network."""
+    siblings: AbstractSet[Subnet] = frozenset()
+    only_for_siblings: AbstractSet[bytes] = frozenset()
+    """The VIPs for which a macvlan replies only to its `Link.siblings`, because its parent serves the LAN."""
+
+    def may_reply(self, address: bytes, asker: bytes) -> bool:
+        return address not in self.only_for_siblings or any(
+            each.contains_any([asker]) for each in self.siblings
+        )
 
     def refusal(self, address: bytes) -> Drop:
         """Return why this interface does not reply for an address that is not in its tables."""
@@ -133,7 +142,7 @@ def _arp_reply(message: arp.Arp, tables: ReplyTables) -> bytes | Drop:
         return Drop.ETHERNET_DESTINATION
     # The prepared part of the reply, which lacks only the requester's addresses.
     middle = tables.arp.get(message.target_ip)
-    if middle is None:
+    if middle is None or not tables.may_reply(message.target_ip, message.sender_ip):
         return tables.refusal(message.target_ip)
     return arp.reply(middle, message.sender_mac, message.sender_ip)
 
@@ -183,14 +192,14 @@ def _ndp_reply(message: ndp.NeighbourSolicitation, tables: ReplyTables) -> Respo
             return Drop.NO_SOURCE_LL
         asker = message.ether_source
     template = tables.ndp.get(message.target)
-    if template is None:
+    if template is None or not tables.may_reply(message.target, message.source):
         return tables.refusal(message.target)
     return Reply(message.target, ndp.advertise(template, asker, message.source))
 
 
 def _respond_to_probe(message: ndp.NeighbourSolicitation, tables: ReplyTables) -> Response:
     """Respond to the duplicate address detection of another host (RFC 4862 sections 5.4.3 and 5.4.4)."""
-    if message.target in tables.ndp:
+    if message.target in tables.ndp and tables.may_reply(message.target, message.source):
         # The asker has no address yet, so the advertisement goes to all nodes (RFC 4861 section 7.2.4).
         # The advertised MAC address is another node's if this speaker does proxy NDP for that node.
         owner = tables.ndp[message.target].link_layer

@@ -81,8 +81,13 @@ class _Interface(Struct):
     arp: dict[bytes, bytes]
     """For each VIP, the part of its reply that is the same for all requesters.  `tables.arp` is this dict."""
     ndp: dict[bytes, ndp.Template]
+    only_for_siblings: set[bytes]
+    """See `ReplyTables`."""
     groups: dict[bytes, set[bytes]] = field(default_factory=dict)
     """For each solicited-node multicast group, the addresses that need it."""
+
+    def serves_lan(self, address: bytes) -> bool:
+        return (address in self.arp or address in self.ndp) and address not in self.only_for_siblings
 
 
 def _count_gratuitous_frames(key: tuple[bytes, int]) -> int:
@@ -206,7 +211,7 @@ class Layer2:
     def schedule_gratuitous(self, address: bytes, series: Series, now: float) -> None:
         """Schedule the gratuitous ARP of a VIP on each interface that responds for it."""
         for interface in self._interfaces.values():
-            if address in interface.arp or address in interface.ndp:
+            if interface.serves_lan(address):
                 self._announce(interface.link, address, now, series)
 
     def _announce(self, link: Link, address: bytes, now: float, series: Series = Series.MOVE) -> None:
@@ -293,20 +298,14 @@ class Layer2:
 
     def list_responding_interfaces(self, address: bytes) -> tuple[str, ...]:
         """Return the names of the interfaces that respond for an address, sorted."""
-        interfaces = self._interfaces.values()
-        return tuple(
-            sorted(
-                interface.link.name
-                for interface in interfaces
-                if address in interface.arp or address in interface.ndp
-            )
-        )
+        return tuple(sorted(each.link.name for each in self._interfaces.values() if each.serves_lan(address)))
 
     # --------------------------------------------------------------------------------------- internals
 
     def _new_interface(self, link: Link) -> _Interface:
         replies: dict[bytes, bytes] = {}
         advertisements: dict[bytes, ndp.Template] = {}
+        only_for_siblings: set[bytes] = set()
         tables = ReplyTables(  # its fields change together with these dictionaries and sets
             mac=link.mac,
             arp=replies,
@@ -316,20 +315,26 @@ class Layer2:
             probed=self._probed.keys(),
             control_addresses=self._control_addresses,
             own_macs=self._own_macs,
+            siblings=link.siblings,
+            only_for_siblings=only_for_siblings,
         )
-        return _Interface(link, tables, replies, advertisements)
+        return _Interface(link, tables, replies, advertisements, only_for_siblings)
 
     def _add_reply(
         self, interface: _Interface, address: bytes, interfaces: Interfaces, effects: list[LinkEffect]
     ) -> bool:
-        """Prepare an interface's reply for a VIP.  Return True if the interface had none before.
+        """Prepare an interface's reply for a VIP.  Return True if the interface begins to serve the LAN.
 
         Remove the reply instead if the interface is not selected, or if a stand-in does not reach the owner
         there.
         """
         link = interface.link
         macs = self._owner_macs.get(address, {link.name: link.mac})
-        if not is_selected(link.name, interfaces) or link.name not in macs:
+        is_chosen = is_selected(link.name, interfaces)
+        helps_parent = not is_chosen and bool(link.siblings) and is_selected(link.parent, interfaces)
+        if helps_parent != (address in interface.only_for_siblings):
+            self._remove_reply(interface, address, effects)
+        if not (is_chosen or helps_parent) or link.name not in macs:
             self._remove_reply(interface, address, effects)
             return False
         is_supported = link.arp if len(address) == _IPV4 else link.ndp
@@ -340,12 +345,15 @@ class Layer2:
         else:
             interface.ndp[address] = ndp.template(link.mac, address, ndp.SOLICITED, macs[link.name])
             self._join(interface, address, effects)
-        return True
+        if helps_parent:
+            interface.only_for_siblings.add(address)
+        return is_chosen
 
     def _remove_reply(self, interface: _Interface, address: bytes, effects: list[LinkEffect]) -> None:
         self._schedule.stop((address, interface.link.index))
         interface.arp.pop(address, None)
         interface.ndp.pop(address, None)
+        interface.only_for_siblings.discard(address)
         if len(address) != _IPV4:
             self._leave(interface, address, effects)
 

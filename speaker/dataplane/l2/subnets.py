@@ -4,8 +4,8 @@ If an L2Advertisement names interfaces, all of them respond.  Otherwise only one
 does.  For example, eth0 and eth1 are both in 192.0.2.0/24.  If both responded for 192.0.2.10, a client might
 choose eth1, while the kernel routes the replies through eth0.  `rp_filter` would then drop its packets.
 
-If no other node reports the subnet, it may be one that only this node has, such as a container network.  Then
-interfaces in other subnets respond, too.
+If the LAN is not certain (`crier/election/subnets.py`), the interfaces in other subnets respond, too.
+Without the subnet, or with it only on a tunnel, all interfaces respond.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from ipaddress import ip_network
+from itertools import chain
 
 from speaker.dataplane.l2.links import Interfaces, Subnet, is_selected
 
@@ -42,6 +43,7 @@ class Subnets:
     """All interfaces that can answer, also those in no subnet."""
     lost: Mapping[Subnet, tuple[str, ...]] = field(default_factory=dict)
     """The subnets of LANs with VIPs that this node has lost, with the interfaces that it had there."""
+    tunnels: frozenset[str] = frozenset()
 
     def list_subnet_interface_pairs(self) -> frozenset[tuple[Subnet, str]]:
         """Return each subnet with each of its interfaces, for the report to other nodes.
@@ -100,17 +102,18 @@ class Subnets:
     ) -> Interfaces:
         """Return the interfaces that respond for a VIP; None means all.
 
-        `interfaces`: those that the L2Advertisements name, or None.  `in_subnet`: True if several nodes
-        report a subnet that contains the VIP.  `lan`: see `_list`.
+        `interfaces`: those that the L2Advertisements name, or None.  `in_subnet`: True if the VIP's LAN is
+        certain.  `lan`: see `_list`.
         """
         if interfaces is not None:
             return interfaces
         names = self._find_in_best_subnet(address, lan)
         if in_subnet:
-            # Only the preferred interface, or none if this node is not in the subnet.
-            return frozenset(names[:1])
-        # The preferred interface in the subnet, and all interfaces outside of it.
-        return frozenset({names[0], *(self.links - set(names))}) if names else None
+            # The only node goes on where it has lost its address.
+            return frozenset(chain(names[:1], *(self.lost.get(subnet, ()) for subnet in lan)))
+        if not names or names[0] in self.tunnels:
+            return None
+        return frozenset({names[0], *set(chain(*self.interfaces.values())).difference(names)})
 
     def find_interface(self, address: bytes) -> str | None:
         """Return the interface that this node uses in the subnet of an address; None if it has none there."""

@@ -116,13 +116,11 @@ class Context:
     def select_interfaces(self, entries: Sequence[Vip]) -> Interfaces:
         """Return the interfaces on which this speaker would respond for these entries; None means all."""
         names: Interfaces = frozenset()
-        in_subnet = False  # True if several nodes are in the VIP's subnet
+        in_subnet = False  # True if the VIP's LAN is certain
         subnets_on_lan: tuple[str, ...] = ()  # as the nodes report them, the most common first
         for entry in entries:
             names = None if names is None or entry.interfaces is None else names.union(entry.interfaces)
             in_subnet = in_subnet or entry.in_subnet
             subnets_on_lan = subnets_on_lan or entry.subnets
-        # Interfaces that L2Advertisements name (`names`) win.  Otherwise one interface in the VIP's subnet
-        # responds, and without `in_subnet` also all interfaces outside that subnet.
         address, lan = ip_to_bytes(entries[0].address), parse_subnets(subnets_on_lan)
         return self.subnets.select_interfaces(address, names, in_subnet=in_subnet, lan=lan)

@@ -279,10 +279,19 @@ class OwnerElection:
         """Return the `Vip` whose candidates count, if Services with different candidates share an address.
 
         `entries` are the `Vip`s of that address.  The first for which some speaker can respond is chosen.
+        A fallback comes last, and not while a candidate is only away.
         """
         if len(entries) == 1:
             return entries[0]
-        return next(filter(self.elect_speaker, entries), entries[0])
+        fallbacks = [each.fallback for each in entries if each.fallback]
+        regular = [each for each in entries if each not in fallbacks]
+        if any(self._has_away_candidate(each) for each in regular if fallbacks):
+            fallbacks = []
+        return next(filter(self.elect_speaker, (*regular, *fallbacks)), entries[0])
+
+    def _has_away_candidate(self, vip: Vip) -> bool:
+        away = (name for name in self.peers.away - self.peers.hung if name in vip.candidates)
+        return any(self.peers.has_interface(name, vip.network_id) for name in away)
 
     def has_interface(self, entries: Iterable[Vip]) -> bool:
         """Return whether an interface of this node works for one of these entries."""

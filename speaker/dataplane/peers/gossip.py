@@ -3,18 +3,23 @@
 Gossip is the memberlist protocol between speakers.  The *desired state* is the list of VIPs that the
 speaker's control plane process sends.  *Seeds* are the addresses of the speakers to join.  A *push/pull* is
 the exchange of the member lists over TCP, which also carries the speakers' own *state*: each VIP's owner.
+
+Gossip follows the node's address.  If DHCP replaces that of `--ml-bindaddr`, the member opens again with the
+new one, because the kubelet may report the old address for days.
 """
 
 from __future__ import annotations
 
 import contextlib
-import errno
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import replace
+from ipaddress import ip_address
 from typing import Final, Protocol
 
 import trio
 
+from bgp_lite.host.addresses import source_address
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from memberlist import (
@@ -145,11 +150,12 @@ class Gossip:
         self.problem = "it waits for the gossip key, or for the first objects from the API"
         """Why gossip does not run; "" if it runs."""
         self._failed = failed
+        self._wanted = config.bind[0]
+        self._addresses: Mapping[str, str] = {}
+        """The interface of each address that the node has."""
         self._interface = ""
-        """The interface that has the address of gossip, or had it last."""
-        self.lost_address = ""
-        """Says how the node has lost this address for good; "" if it has not."""
-        self._address_lost = Wakeup()
+        """The interface that has the wanted address, or had it last."""
+        self._addresses_changed = Wakeup()
         self._config = config
         self._opened, self._joined, self._on_event = opened, joined, on_event
         self._may_open = trio.Event()
@@ -177,29 +183,14 @@ class Gossip:
         self._metadata_changed.set()
 
     def set_node_addresses(self, addresses: Mapping[str, str]) -> None:
-        """Notice if another address has replaced that of gossip.  `addresses`: the interface of each.
+        """Apply the node's addresses.  `addresses`: the interface of each."""
+        self._addresses, self._interface = addresses, addresses.get(self._wanted, self._interface)
+        self._addresses_changed.set()
 
-        An address that is only missing may return, for example with the carrier.
-        """
-        own = self._config.bind[0]
-        self._interface = addresses.get(own, self._interface)
-        # The addresses of the same IP version on the interface that gossip uses.
-        new = [
-            each
-            for each, name in addresses.items()
-            if name == self._interface and (":" in each) == (":" in own)
-        ]
-        self.lost_address = ""
-        if new and own not in addresses:
-            self.lost_address = f"{self._interface} has the address {new[0]} instead of {own}"
-            self._address_lost.set()
-
-    async def wait_for_lost_address(self) -> str:
-        """Wait until gossip cannot work any more, because the node lacks its address.  Return the details."""
-        while not self.lost_address:
-            await self._address_lost.wait()
-            await trio.sleep(SETTLE_TIME)
-        return self.lost_address
+    @property
+    def address(self) -> str:
+        """The address at which the peers reach this member."""
+        return (self._config.advertise or self._config.bind)[0]
 
     def send(self, names: Iterable[str], payload: bytes) -> None:
         """Send a user message to each of these members in one datagram, which can be lost."""
@@ -253,20 +244,33 @@ class Gossip:
     async def run(self) -> None:
         """Wait for `allow_joining`, then be a member until cancelled.  Retry while the port is in use."""
         await self._may_open.wait()
-        began = trio.current_time()
+        waits_until = trio.current_time() + ADDRESS_TIMEOUT
         while True:
+            address, (former, port) = self._choose_address(), self._config.bind
+            if address != former:
+                log.warning("gossip_address_changed", address=address, former=former)
+                self._config = replace(self._config, bind=(address, port))
             try:
                 if self._seeds.protocols_to_test:
                     await NewPortTest(self._config, lambda: self._seeds, self._report_problem).wait()
                 await self._be_member()
             except ConfigError as problem:  # also if the address or the port cannot be bound
                 self._report_problem(str(problem))
-                cause = problem.__context__
-                is_missing = isinstance(cause, OSError) and cause.errno == errno.EADDRNOTAVAIL
-                if is_missing and trio.current_time() >= began + ADDRESS_TIMEOUT:
-                    self.lost_address = f"this node does not have the address {self._config.bind[0]}"
-                    self._address_lost.set()
+                if not self._interface and trio.current_time() >= waits_until:
+                    # The address was gone before the start.  The route to it shows where it was.
+                    with contextlib.suppress(OSError):
+                        self._interface = self._addresses.get(source_address(self._wanted), "")
                 await trio.sleep(REOPEN_INTERVAL)
+
+    def _choose_address(self) -> str:
+        """Return the wanted address, or else another one of its interface and IP version.
+
+        Without any, the present one stays: it may return, for example with the carrier.
+        """
+        version, present = ip_address(self._wanted).version, self._config.bind[0]
+        on_interface = (ip_address(each) for each, name in self._addresses.items() if name == self._interface)
+        others = (str(each) for each in on_interface if each.version == version and not each.is_link_local)
+        return next(filter(self._addresses.__contains__, (self._wanted, present, *others)), present)
 
     def _report_problem(self, problem: str) -> None:
         if self.problem != problem:
@@ -288,6 +292,10 @@ class Gossip:
                     nursery.start_soon(self._send_metadata)
                     nursery.start_soon(self._delegate.merge_states)
                     nursery.start_soon(self._report_joined, member)
+                    while self._choose_address() == self._config.bind[0]:
+                        await self._addresses_changed.wait()
+                        await trio.sleep(SETTLE_TIME)
+                    nursery.cancel_scope.cancel()
             finally:
                 self._member = None
 

@@ -216,6 +216,8 @@ class StatusReports:
         self.subnets: frozenset[tuple[Subnet, str]] = frozenset()
         """The subnets of this node's interfaces that can announce VIPs."""
         self.links: tuple[LanLink, ...] = ()
+        self.served: dict[tuple[int, int], str] = {}
+        """For each block of addresses, the first VIP for which a client has asked."""
         self._gateways: frozenset[Gateway] = frozenset()
         self._needs_all_vips = True
         """True if the next report of the VIPs must be complete, and not only list the changed ones."""
@@ -315,6 +317,7 @@ class StatusReports:
             links=self.links,
             default_gateways=tuple(default_gateways[:MAX_NODE_ADDRESSES]),
             gateways=tuple(other_gateways[:MAX_NODE_SUBNETS]),
+            served=tuple(self.served.values())[-MAX_NODE_SUBNETS:],
         )
 
     async def _vips(self) -> VipChanges | EncodedVipStatuses:

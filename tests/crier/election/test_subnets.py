@@ -1,4 +1,4 @@
-"""Tests that only the nodes with an interface in a VIP's subnet are candidates to announce it.
+"""Tests that the nodes with an interface in a VIP's subnet are its candidates, and the others its fallback.
 
 The nodes are a to d.  Each reports its subnets as `SUBNET=INTERFACE`, where `-` means that it has lost the
 subnet; "" is no subnet.
@@ -166,26 +166,47 @@ def candidates(found: L2Plan) -> set[str]:
 
 
 @pytest.mark.parametrize("ip", [V4, V6])
-def test_an_address_that_appears_on_one_node_moves_no_vip_from_another(ip: str) -> None:
+def test_an_address_that_appears_on_one_node_takes_only_vips_that_have_served_no_client(ip: str) -> None:
     reported = dict.fromkeys("abcd", "") | {"b": f"{IN_V4},{IN_V6}"}
-    before = placed(dict.fromkeys("abcd", ""), "c", ip)
-    assert placed(reported, "c", ip).vips == before.vips
-    for place in ("", "b", "gone"):  # a new VIP, one on b, and one on a deleted node
-        l2_plan = placed(reported, place, ip)
-        assert candidates(l2_plan) == {"b"}, "perhaps only this node is connected to the VIP's network"
-        assert [vip.in_subnet for vip in l2_plan.vips] == [False], (
-            "it also answers on the interfaces used before"
-        )
+    unused = placed(reported, "c", ip)
+    assert candidates(unused) == {"b"}, "perhaps only this node is connected to the VIP's network"
+    assert [vip.in_subnet for vip in unused.vips] == [False], "it also answers in its other subnets"
+    reported["c"] = f"{ip_network(ip)}=has-served-clients"
+    assert placed(reported, "c", ip).vips[0].candidates == ("c", "b")
     both = placed(reported | {"d": f"{IN_V4},{IN_V6}"}, "c", ip)
     assert candidates(both) == {"b", "d"}
     assert [vip.in_subnet for vip in both.vips] == [True]
 
 
+def test_the_subnet_of_one_nodes_internal_ip_or_default_route_is_certain() -> None:
+    """The VIP is on c, which is rented, and has a VPN around the home network."""
+    reported = dict.fromkeys("ad", "") | {
+        "b": f"{IN_V4},10.20.30.0/24=primary-interface",
+        "c": "10.0.0.0/8=vpn",
+    }
+    (vip,) = placed(reported, "c", V4).vips
+    assert (vip.candidates, vip.in_subnet, vip.subnets) == (("b",), True, ("10.20.30.0/24",))
+
+
+def test_the_nodes_outside_the_subnet_are_the_fallback() -> None:
+    reported = {"a": "", "b": IN_V4, "c": "", "d": IN_V4}
+    (vip,) = planned(reported, V4).vips
+    assert (set(vip.fallback.candidates), vip.fallback.in_subnet) == ({"a", "c"}, False)
+    assert vip.fallback.network_id != vip.network_id, "they have no interface in the VIP's network"
+    assert planned(dict.fromkeys("abcd", IN_V4), V4).vips[0].fallback is None
+    (vip,) = planned(reported | {"d": ""}, V4, b=node("b", drain="*", excluded=True)).vips
+    assert set(vip.candidates) == set("acd")
+
+
 def test_the_last_node_of_a_subnet_gets_the_vips_of_those_that_have_lost_it() -> None:
     reported = dict.fromkeys("abcd", "") | {"b": IN_V4, "c": "10.20.30.0/24=-"}
     assert candidates(placed(reported, "c", V4)) == {"b"}
-    assert candidates(placed(reported, "d", V4)) == set("abcd"), "node d never was in the subnet"
     assert candidates(placed(reported | {"b": ""}, "c", V4)) == set("abcd"), "no node is there any more"
+
+
+def test_the_only_node_of_an_uncertain_subnet_comes_last_without_its_carrier() -> None:
+    reported = dict.fromkeys("abcd", "") | {"b": f"{IN_V4},10.20.30.0/24=-"}
+    assert candidates(placed(reported, "b", V4)) == set("acd")
 
 
 def test_a_node_with_another_netmask_has_not_failed() -> None:
@@ -223,11 +244,9 @@ def test_a_prefix_from_router_advertisements_needs_an_address_in_it() -> None:
     """Node a is on the same LAN as b, but ignores the router, and so has no route to the clients."""
     reports = {"a": parse_annotation("fd00::/64=bond1"), "b": parse_annotation(f"fd00::/64=bond1,{IN_V6}")}
     prefix = ip_network(f"{V6}/64", strict=False)
-    subnets = combine_reports(  # {}: the Nodes list no addresses
-        reports, {}, unknown=frozenset(), selected=frozenset("ab"), lan_prefixes=[prefix]
-    )
+    subnets = combine_reports(reports, {}, unknown=frozenset(), lan_prefixes=[prefix])
     # Only b counts for the prefix, although subnets on one interface normally share their nodes.
-    assert subnets.find_single_reporter(map(ip_address, (V4, V6))) == (prefix, "b")
+    assert subnets.nodes[prefix] == {"b"}
 
 
 def test_the_vips_own_subnet_comes_first_among_those_with_as_many_nodes() -> None:
@@ -267,9 +286,7 @@ def test_a_running_speaker_plans_the_same_as_one_that_starts_after_the_reports(b
 
 def test_a_further_node_in_a_subnet_keeps_the_zones_so_that_not_all_services_are_planned_again() -> None:
     def combine(names: str):
-        return combine_reports(  # the reports, the Nodes' addresses, nodes without a report, selected nodes
-            dict.fromkeys(names, parse_annotation(IN_V4)), {}, frozenset(), frozenset(names)
-        )
+        return combine_reports(dict.fromkeys(names, parse_annotation(IN_V4)), {}, unknown=frozenset())
 
     assert combine("ab").has_same_zones_as(combine("abc"))
     assert combine("a").has_same_zones_as(combine("a")), "nor does an unchanged report of a single node"

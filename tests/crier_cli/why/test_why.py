@@ -132,7 +132,7 @@ def test_nodes_without_an_interface_in_the_vips_subnet_are_named() -> None:
     assert reasons == {"iris1": outside, "iris2": "", "iris3": outside}
 
 
-def test_a_subnet_that_only_another_node_reports_is_a_warning() -> None:
+def test_an_owner_outside_the_subnet_is_a_warning() -> None:
     leases = reporting(iris1="", iris2="10.20.0.0/16=vpn", iris3="")
     steps = {}
     for placed in ("iris1", "iris2"):
@@ -141,7 +141,7 @@ def test_a_subnet_that_only_another_node_reports_is_a_warning() -> None:
         found = explain(state, state.services["default/web"]).steps
         steps[placed] = [str(step.text) for step in found if step.step == "subnet"]
     assert steps["iris2"] == []
-    assert steps["iris1"][0].startswith("only iris2 has an interface in 10.20.0.0/16")
+    assert steps["iris1"][0].startswith("iris1 has no interface in 10.20.0.0/16")
 
 
 def test_a_failed_connection_gets_the_remedy_of_its_cause() -> None:

@@ -12,7 +12,7 @@ FOR_THE_ELECTION = {"group": 0, "hashed": "192.0.2.1", "placed_on": "", "only_on
 
 def test_no_field_is_lost_between_the_two_forms_of_a_vip():
     of_vip = {name: object() for name in GroupedVip.__struct_fields__ if name not in FOR_THE_ELECTION}
-    of_group = {name: object() for name in NodeGroup.__struct_fields__ if name != "tiers"}
+    of_group = {name: object() for name in NodeGroup.__struct_fields__ if name not in ("tiers", "fallback")}
     nodes = frozenset({"a"})
     group, grouped = NodeGroup((nodes,), **of_group), GroupedVip(**FOR_THE_ELECTION, **of_vip)
     (vip,) = list_vips(GroupedVips(nodes, (group,), (grouped,)))

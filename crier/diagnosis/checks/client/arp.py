@@ -88,6 +88,14 @@ def judge_replies(cluster: ClusterState, vip: VipLine, answer: Answer, location:
         return _explain_conflict(cluster, address, nodes, foreign_macs[0])
     if len(nodes) == 1 and vip.owner and nodes != [vip.owner]:
         return replace(explain_stale_cache(vip.owner, nodes[0]), about=address, check=StepName.LAN)
+    if len(nodes) == 1 and len(answer.macs) > 1:
+        text = (
+            f"{address}: {nodes[0]} answers {THIS_MACHINE} on several interfaces ({short_list(answer.macs)})"
+        )
+        remedy = Remedy("name the right one in the L2Advertisement's interfaces")
+        return Finding(
+            "warning", text, remedy, grade="seen", check=StepName.LAN, explains=Symptom.CLIENTS_FAIL
+        )
     if len(nodes) == 1:
         return step_finding(
             StepName.LAN, "ok", f"{address}: {nodes[0]} ({short_list(answer.macs)}) answers {THIS_MACHINE}"
@@ -149,7 +157,10 @@ def _explain_no_reply(vip: VipLine, location: ClientLocation) -> Finding:
     if location.doubt:
         return Finding("skipped", f"{text}; {location.doubt}", about=vip.address, check=StepName.HERE)
     # `seen` is the speakers' evidence that the VIP works, so then the fault is near this machine.
-    causes = ("a VLAN or filter between this machine and the nodes",) if vip.seen else ()
+    macvlan = (
+        f"this machine is a macvlan pod on {vip.owner}, which has no macvlan interface with a route to it"
+    )
+    causes = ("a VLAN or filter between this machine and the nodes", macvlan) if vip.seen else ()
     return Finding(
         "error",
         text,

@@ -24,6 +24,7 @@ from hypothesis import strategies as st
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceOptions
 from crier.election.cluster_state import ClusterView
 from crier.election.reasons import NotAnnounceable, UsedByNode
+from crier.election.subnets import OutsideSubnet
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.service import Service
@@ -259,6 +260,12 @@ def check_only_healthy_nodes_are_candidates(world: ClusterView) -> None:
             assert not its.has_local_policy or name in named or named == {""}  # "": a pod names no node
 
 
+def is_fallback(found, vip) -> bool:
+    """Return whether a VIP has only nodes outside its subnet."""
+    decision = found.decisions[vip.services[0]]
+    return all(isinstance(decision.why_not_candidate(each), OutsideSubnet) for each in vip.candidates)
+
+
 def check_the_vips_match_the_decisions(world: ClusterView) -> None:
     found = plan(world, "a", ServiceOptions())
     said = {
@@ -271,6 +278,7 @@ def check_the_vips_match_the_decisions(world: ClusterView) -> None:
         (vip.address, service_, vip.candidates, vip.interfaces)
         for vip in found.vips
         for service_ in vip.services
+        if not is_fallback(found, vip)
     }
     addresses = [vip.address for vip in found.vips]
     assert addresses == sorted(addresses), "the entries of one address may be sorted by age"
@@ -292,7 +300,8 @@ def check_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> No
     configured = world.configuration.ads_by_pool.values() if world.configuration else ()
     if world.metallb_election or any(ad.interfaces or ad.node_selectors for ads in configured for ad in ads):
         return  # other tests cover this
-    for vip in plan(world, "a", ServiceOptions()).vips:
+    found = plan(world, "a", ServiceOptions())
+    for vip in (each for each in found.vips if not is_fallback(found, each)):
         inside = {
             name
             for name, subnets in world.subnets.items()

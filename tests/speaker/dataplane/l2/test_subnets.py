@@ -2,8 +2,8 @@
 
 `select_interfaces(address, allowed, in_subnet=...)` returns their names.  `allowed` is the list of an
 L2Advertisement; there and in the result, None means all.  A list is returned unchanged.  Otherwise the
-preferred interface of the smallest subnet around the VIP responds.  `in_subnet` says that several nodes
-report such a subnet.  If not, it may be private to this node, so the interfaces outside of it respond, too.
+preferred interface of the smallest subnet around the VIP responds.  `in_subnet` says that this subnet
+is certain.  If not, it may be private to this node, so the interfaces in other subnets respond, too.
 
 `has_working_interface(address, allowed)` says whether the preferred interface works.  Both take `lan`, the
 subnets that the nodes report for the VIP's LAN: then the first that this node has counts, not the smallest.
@@ -69,7 +69,12 @@ NODE = subnets(
         ("192.0.2.9", {"eth?"}, True, {"eth?"}),  # all that the L2Advertisement lists
         ("192.0.2.9", {"bond0"}, True, {"bond0"}),
         ("192.0.2.9", {"eth0", "eth1"}, True, {"eth0", "eth1"}),
-        ("192.0.2.9", None, False, {"eth0", "bond0", "eth9"}),  # all but eth1, the second in the subnet
+        (
+            "192.0.2.9",
+            None,
+            False,
+            {"eth0", "bond0"},
+        ),  # not eth1, the second there, nor eth9, which is in none
         ("192.0.2.9", {"bond0"}, False, {"bond0"}),
         ("2001:db8::9", None, True, {"eth0"}),
         ("10.1.0.9", None, True, {"bond0"}),  # the longest prefix
@@ -142,9 +147,8 @@ def test_the_smallest_subnet_with_the_vip_counts(
     }
     parts = [(ip_interface(str(each)).network, name) for each, (name,) in near.items()]
     containing = [(network.prefixlen, name) for network, name in parts if ip_address(address) in network]
-    wanted = frozenset({max(containing)[1]}) if containing else None
-    # This node has no `links`, so `in_subnet=False` adds no interfaces outside of the subnet.
-    assert Subnets(near).select_interfaces(address, None, in_subnet=False) == wanted
+    wanted = frozenset({max(containing)[1]} if containing else ())
+    assert Subnets(near).select_interfaces(address, None, in_subnet=True) == wanted
 
 
 def test_only_interfaces_that_can_announce_have_subnets() -> None:

@@ -1,7 +1,6 @@
 """The speaker's membership in the gossip cluster.
 
-*Seeds* are the addresses of other speakers.  `problem` says why gossip does not run.  `wait_for_lost_address`
-returns why the speaker must restart with another address.
+*Seeds* are the addresses of other speakers.  `problem` says why gossip does not run.
 """
 
 import socket
@@ -72,63 +71,55 @@ async def test_gossip_has_a_problem_until_its_port_is_free(kind: int, autojump_c
             other.bind(("127.0.0.1", port))
             nursery.start_soon(gossip.run)
             gossip.allow_joining()
-            assert not await find_lost_address(gossip)
+            await trio.sleep(2 * ADDRESS_TIMEOUT)
             assert f"port {port}: Address already in use" in gossip.problem
             assert reported == [gossip.problem]
         await until(lambda: not gossip.problem)
         nursery.cancel_scope.cancel()
 
 
-async def find_lost_address(gossip: Gossip) -> str:
-    with trio.move_on_after(2 * ADDRESS_TIMEOUT):
-        return await gossip.wait_for_lost_address()
-    return ""
-
-
-async def test_gossip_gives_up_an_address_that_the_node_never_gets(autojump_clock: object) -> None:
-    """After a change by DHCP, the kubelet may start the next speaker with the old address."""
-    gossip = make("192.0.2.77")
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(gossip.run)
-        gossip.allow_joining()
-        began = trio.current_time()
-        assert await find_lost_address(gossip) == "this node does not have the address 192.0.2.77"
-        assert trio.current_time() - began >= ADDRESS_TIMEOUT, "the node may just be getting it"
-        nursery.cancel_scope.cancel()
+OLD, NEW = "127.0.0.1", "127.0.0.2"
 
 
 @pytest.mark.parametrize(
-    # The node's addresses after each change.  Gossip uses 192.0.2.1, which was on eth0.
-    ("steps", "is_lost"),
+    # The node's addresses after each change.  Gossip uses `OLD`, which was on eth0.
+    ("steps", "expected"),
     [
-        ([{}, {"192.0.2.2": "eth0"}], True),
-        ([{"192.0.2.1": "eth0", "192.0.2.2": "eth0"}, {"192.0.2.2": "eth0"}], True),
-        ([{"192.0.2.1": "eth0", "192.0.2.2": "eth0"}], False),
-        ([{"2001:db8::1": "eth0", "198.51.100.1": "eth1"}], False),
-        ([{}, {"192.0.2.1": "br0", "192.0.2.2": "eth0"}], False),
-        ([{"192.0.2.2": "eth0"}, {}], False),
+        ([{}, {NEW: "eth0"}], NEW),
+        ([{OLD: "eth0", NEW: "eth0"}, {NEW: "eth0"}], NEW),
+        ([{OLD: "eth0", NEW: "eth0"}], OLD),
+        ([{"2001:db8::1": "eth0", NEW: "eth1"}], OLD),
+        ([{}, {OLD: "br0", NEW: "eth0"}], OLD),
+        ([{"169.254.0.7": "eth0"}], OLD),
+        ([{NEW: "eth0"}, {OLD: "eth0", NEW: "eth0"}], OLD),
     ],
-    ids=["replaced", "new one first", "second one", "missing", "moved to a bridge", "all vanish in turn"],
+    ids=["replaced", "new one first", "second one", "missing", "moved to a bridge", "link-local", "returned"],
 )
-async def test_gossip_gives_up_only_an_address_that_was_replaced(steps, is_lost, autojump_clock):
-    gossip = make("192.0.2.1")
-    for addresses in ({"192.0.2.1": "eth0"}, *steps):
-        gossip.set_node_addresses(addresses)
-    expected = "eth0 has the address 192.0.2.2 instead of 192.0.2.1" if is_lost else ""
-    assert await find_lost_address(gossip) == expected
-
-
-async def test_a_task_that_already_waits_learns_of_a_replaced_address(autojump_clock: object) -> None:
-    gossip = make("192.0.2.1")
-    gossip.set_node_addresses({"192.0.2.1": "eth0"})
-
-    async def replace_address() -> None:
-        await trio.sleep(1.0)
-        gossip.set_node_addresses({"192.0.2.2": "eth0"})
-
+async def test_gossip_follows_an_address_that_was_replaced(steps, expected, autojump_clock):
+    gossip = make(OLD, port := free_port())
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(replace_address)
-        assert "192.0.2.2 instead of" in await find_lost_address(gossip)
+        nursery.start_soon(gossip.run)
+        gossip.allow_joining()
+        for addresses in ({OLD: "eth0"}, *steps):
+            gossip.set_node_addresses(addresses)
+            await trio.sleep(2)
+        assert (gossip.problem, gossip.address) == ("", expected)
+        assert [(each.address, each.port) for each in gossip.nodes()] == [(expected, port)]
+        nursery.cancel_scope.cancel()
+
+
+async def test_gossip_replaces_an_address_that_the_node_never_gets(autojump_clock, monkeypatch) -> None:
+    """After a change by DHCP, the kubelet may start the next speaker with the old address."""
+    monkeypatch.setattr("speaker.dataplane.peers.gossip.source_address", lambda _: NEW)
+    gossip = make("192.0.2.77", free_port())
+    gossip.set_node_addresses({OLD: "eth1", NEW: "eth0"})
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(gossip.run)
+        gossip.allow_joining()
+        await trio.sleep(ADDRESS_TIMEOUT - 1)
+        assert gossip.problem, "the node may just be getting it"
+        await until(lambda: (gossip.problem, gossip.address) == ("", NEW))
+        nursery.cancel_scope.cancel()
 
 
 @on_steady_clock
