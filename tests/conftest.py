@@ -53,6 +53,7 @@ os.environ["CRIER_NO_CLIENT_TEST"] = "1"
 LABS: Final = (
     *("e2e/routed", "e2e/migration", "e2e/dead_nodes", "e2e/applications", "e2e/drill", "e2e/switches"),
     *("crier_cli/test_lan", "e2e/image", "e2e/test_", "e2e/dynamic_pools", "bgp_lite", "e2e/interop"),
+    "sites/test_lab",
 )
 """The paths at the front of the queue, the longest tests first."""
 WITHOUT_CLUSTERS: Final = (
