@@ -113,10 +113,6 @@ class Leadership(Protocol):
         """Name of the leader's pod; "" if it is unknown."""
 
     @property
-    def last_renewal(self) -> float:
-        """When the Lease was last renewed, if this controller has found it expired at its start; else 0."""
-
-    @property
     def services(self) -> Mapping[str, Service]:
         """The Services, if this controller leads."""
 

@@ -223,10 +223,6 @@ class Terms:
         return elector.candidate.holder.rpartition("_")[0] if elector else self._pod_name
 
     @property
-    def last_renewal(self) -> float:
-        return (self.current.elector and self.current.elector.last_renewal) or 0.0
-
-    @property
     def services(self) -> Mapping[str, Service]:
         """The Services.  Only the leader reads them."""
         return self.current.controller.services.objects

@@ -26,12 +26,11 @@ from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import Configuration
 from crier.kube import resources
 from crier.kube.model import incidents
-from crier.kube.model.incidents import MAX_REPORTED, MAX_WITNESSES, Cause, Incident, Kind
+from crier.kube.model.incidents import MAX_REPORT_SIZE, MAX_REPORTED, MAX_WITNESSES, Cause, Incident, Kind
 from crier.policy.incidents import shorten, trim
 from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodes
 from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects
 from speaker.controlplane.bgp.routes import RoutePlanner
-from speaker.features.incidents.journal import MAX_REPORT_SIZE
 from speaker.features.persistence.kernel.keys import IPV4_PREFIX
 from speaker.features.persistence.kernel.layout import FLOW_KEY
 from speaker.features.waiting_clients import lists
@@ -48,6 +47,8 @@ WAITS: Final = "BGP routes wait for two peers, while five nodes join"
 NODES_PER_RACK: Final = 20
 START: Final = 1.8e9
 HOUR: Final = 3600
+HOURS: Final = 24
+"""A report keeps an incident for that long if no controller records it."""
 
 
 def _make_report(number: int, nodes: int) -> list[Incident]:
@@ -56,7 +57,7 @@ def _make_report(number: int, nodes: int) -> list[Incident]:
         f"team-{each // 25}/s{each}": 0.0 for each in rng.sample(range(SERVICES_PER_NODE * nodes), 30)
     }
     report = []
-    for hour in range(MAX_REPORTED):
+    for hour in range(HOURS):
         begin, end = (round(START + HOUR * hour + delay + rng.random(), 3) for delay in (0, 40))
         if number < MAX_WITNESSES and hour % 4 == 3:
             subject, kind, cause, ends = name_node(nodes - 1 - hour), Kind.NODE, Cause.REBOOT.value, {}

@@ -1,25 +1,32 @@
 """Merges the witnesses' reports of incidents, and keeps the result within its limits.  Does no I/O.
 
-Merging the same report again changes nothing.  So no report needs an acknowledgement, and a new controller or
-the command `crier` can merge all reports without knowing which ones the record already has.
+Merging the same report again changes nothing, so a new controller or the command `crier` can merge all
+reports without knowing which ones the record already has.  The first report of an end closes an entry.  Then
+its ID, times and cause are final, and a late witness can only add whom the incident has hurt.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import islice
 from math import inf
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from crier.kube.model.incidents import (
+    EXPANSION,
     MAX_LISTED,
+    MAX_RECORD_SIZE,
     MAX_RECORDED,
     MAX_WITNESSES,
     Connections,
     Incident,
+    IncidentLease,
     Kind,
+    digest,
     encode,
 )
 
@@ -27,60 +34,51 @@ TOLERANCE: Final = 2.0
 """Seconds by which two witnesses may disagree about a time."""
 START_TOLERANCE: Final = 10.0
 """The same for the end of an outage of the cluster, which each of the first speakers sees at its start."""
-MAX_RECORD_SIZE: Final = 240_000
-"""Bytes of the record.  The annotations of an object may have 256 KiB."""
+MAX_INDEXED, MAX_LISTED_IN_INDEX = 200, 100
+"""Limits for the index.  Earlier releases drop what exceeds them."""
+MAX_RECEIPTS: Final = 2000
+HARMFUL_SHARE, LASTING_SHARE = 4, 16
+"""At the limit, so many incidents of a sort stay for each one of a harmless sort."""
 
 
 def merge_reports(record: Iterable[Incident], reported: Iterable[Incident]) -> list[Incident]:
     """Return the record with the reported incidents, the oldest first."""
-    merged = list(record)
-    indexes = _index_by_subject(merged)
-    for incident in sorted(reported, key=lambda each: each.begin):
-        of_subject = indexes[incident.kind, incident.subject]
-        index = next((at for at in of_subject if _is_same(merged[at], incident)), None)
-        if index is None:
-            of_subject.append(len(merged))
-            merged.append(incident)
-        else:
-            merged[index] = _merge(merged[index], incident)
-        if len(merged) > 2 * MAX_RECORDED:
-            merged = trim(merged, MAX_RECORDED, MAX_RECORD_SIZE)
-            indexes = _index_by_subject(merged)
-    return trim(merged, MAX_RECORDED, MAX_RECORD_SIZE)
+    by_subject: defaultdict[tuple[str, str], list[Incident]] = defaultdict(list)
+    for incident in record:
+        by_subject[incident.kind, incident.subject].append(incident)
+    # A witness that has seen the end goes first.  Of a Service's gaps, each must close before the next.
+    for new in sorted(
+        reported, key=lambda each: (each.is_end_unknown and each.kind == Kind.NODE, each.begin)
+    ):
+        entries = by_subject[new.kind, new.subject]
+        (_add_gaps if new.kind == Kind.SERVICE else _add)(entries, new)
+        del entries[: -2 * MAX_RECORDED]  # bounds the work for forged reports
+    return sorted((each for entries in by_subject.values() for each in entries), key=find_sort_time)
 
 
-def _index_by_subject(incidents: Iterable[Incident]) -> defaultdict[tuple[str, str], list[int]]:
-    indexes = defaultdict(list)
-    for index, incident in enumerate(incidents):
-        indexes[incident.kind, incident.subject].append(index)
-    return indexes
+def join_record(archive: Sequence[Incident], index: Iterable[Incident]) -> list[Incident]:
+    """Return the record.  The index has more than the archive if an earlier release has written it."""
+    archived = {each.id for each in archive}
+    unknown = [each for each in index if each.id not in archived]
+    return merge_reports(archive, unknown) if archive else unknown
 
 
-def trim(incidents: Iterable[Incident], count: int, size: int) -> list[Incident]:
-    """Return at most `count` incidents in at most `size` bytes, the oldest first.
-
-    The half that has ended last, or still lasts, always stays.  Of the others, the most frequent subject
-    loses its oldest incident, so a node or a pod that keeps failing pushes out only its own past.  For the
-    size, lists get shorter first.
-    """
-    kept = sorted(incidents, key=lambda each: (each.end or inf, each.begin))
-    if (excess := len(kept) - count) > 0:
-        # When an incident is the oldest of its subject, that subject has this one and all later ones.
-        frequency = {
-            index: len(indexes) - position
-            for indexes in _index_by_subject(kept).values()
-            for position, index in enumerate(indexes)
-        }
-        dropped = set(sorted(range(len(kept) - count // 2), key=lambda index: -frequency[index])[:excess])
-        kept = [each for index, each in enumerate(kept) if index not in dropped]
-    listed = MAX_LISTED
-    while len(encode(kept).encode()) > size:
-        if listed > 1:
-            listed //= 2
-            kept = [shorten(each, listed) for each in kept]
-        else:
-            del kept[0]
-    return sorted(kept, key=find_sort_time)
+def plan_storage(
+    archive: IncidentLease, index: IncidentLease, reported: Sequence[Incident], now: float
+) -> tuple[IncidentLease, IncidentLease]:
+    """Return archive and index with the reports of all speakers.  Close what none follows any more."""
+    followed = {each.id for each in reported if not each.end}
+    entries = (
+        each
+        if each.end or not followed.isdisjoint(each.sources)
+        else replace(each, end=max(now, each.begin), is_end_unknown=True, is_abandoned=True)
+        for each in merge_reports(join_record(archive.incidents, index.incidents), reported)
+    )
+    record = tuple(trim(entries, MAX_RECORDED, MAX_RECORD_SIZE))
+    receipts = frozenset(islice((digest(each) for each in reported if each.end), MAX_RECEIPTS))
+    return archive._replace(incidents=record), index._replace(
+        incidents=_make_index(record), receipts=receipts
+    )
 
 
 def find_sort_time(incident: Incident) -> float:
@@ -88,93 +86,160 @@ def find_sort_time(incident: Incident) -> float:
     return incident.end if incident.kind == Kind.CLUSTER else incident.begin
 
 
+def trim(incidents: Iterable[Incident], count: int, size: int) -> list[Incident]:
+    """Return at most `count` whole incidents that can be stored in `size` bytes, the oldest first.
+
+    The most frequent sort of incident loses its oldest, so a thousand pauses or gaps push out no death.
+    """
+    newer = Counter[tuple[str, str, int]]()
+
+    def rank(incident: Incident) -> float:
+        has_hurt = not incident.is_planned and (incident.resets or incident.kind != Kind.NODE)
+        share = LASTING_SHARE if not incident.end else HARMFUL_SHARE if has_hurt else 1
+        newer[sort := (incident.kind, incident.cause, share)] += 1
+        return newer[sort] / share
+
+    newest_first = sorted(incidents, key=lambda each: (each.end or inf, each.begin), reverse=True)
+    ranked = sorted(newest_first, key=rank)[:count]
+    while True:
+        kept = sorted(ranked, key=find_sort_time)
+        is_decodable = len(msgspec.json.encode(kept)) <= EXPANSION * size
+        if len(kept) <= 1 or (is_decodable and len(encode(kept, size).encode()) <= size):
+            return kept
+        del ranked[-1 - len(ranked) // 20 :]
+
+
+def _make_index(record: Iterable[Incident]) -> tuple[Incident, ...]:
+    """Return as much of the record as fits into the index without compression."""
+    listed, entries = MAX_LISTED_IN_INDEX, (replace(each, moved=(), resets={}) for each in record)
+    index = trim((shorten(each, listed) for each in entries), MAX_INDEXED, MAX_RECORD_SIZE)
+    while listed and len(msgspec.json.encode(index)) > MAX_RECORD_SIZE:
+        listed //= 2
+        index = [shorten(each, listed) for each in index]
+    return tuple(index)
+
+
 def shorten(incident: Incident, listed: int = MAX_LISTED) -> Incident:
     """Return the incident with at most `listed` entries in each list, and with their totals."""
+    witnesses = min(listed, 2 * MAX_WITNESSES)
     return replace(
         incident,
         nodes=_take_first(incident.nodes, listed),
         node_total=max(incident.node_total, len(incident.nodes)),
         services=_take_first(incident.services, listed),
         service_total=max(incident.service_total, len(incident.services)),
+        moved=tuple(sorted(set(incident.moved))[:listed]),
         takeovers=_take_first(incident.takeovers, listed),
         takeover_total=max(incident.takeover_total, len(incident.takeovers)),
         connections=_take_first(incident.connections, 2 * MAX_WITNESSES),
+        resets={
+            key: _take_first(each, listed) for key, each in _take_first(incident.resets, witnesses).items()
+        },
+        sources=_take_first(incident.sources, listed),
     )
-
-
-def narrow_cluster_outages(record: Sequence[Incident], last_signs: Sequence[float] = ()) -> list[Incident]:
-    """Let an outage of the cluster begin no earlier than the last sign of life before its end.
-
-    `last_signs`: when Crier last ran before each time in which the controller, or all speakers, were missing.
-    Other incidents are signs, too, except those that the first speakers have seen at their start.
-    """
-    witnessed = [each.end for each in record]
-    witnessed += (each.begin for each in record if each.kind != Kind.CLUSTER)
-
-    def narrow(outage: Incident) -> Incident:
-        signs = [at for at in last_signs if at < outage.end]
-        signs += (at for at in witnessed if at < outage.end - START_TOLERANCE)
-        return replace(outage, begin=max([outage.begin, *signs]))
-
-    return [narrow(each) if each.kind == Kind.CLUSTER else each for each in record]
 
 
 def _take_first[T](entries: Mapping[str, T], count: int) -> dict[str, T]:
     return {name: entries[name] for name in sorted(entries)[:count]}
 
 
-def _is_same(one: Incident, other: Incident) -> bool:
-    """Return whether two incidents of one kind and subject are the same."""
-    if one.kind == Kind.CLUSTER:
-        return abs(one.end - other.end) <= START_TOLERANCE
-    if one.kind == Kind.SERVICE:
-        return one.cause == other.cause and abs(one.begin - other.begin) <= TOLERANCE
-    return max(one.begin, other.begin) <= min(_find_last_sight(one), _find_last_sight(other)) + TOLERANCE
+def _add(entries: list[Incident], new: Incident) -> None:
+    """Merge an incident into the entry of the same episode, or append it."""
+    found = [at for at, each in enumerate(entries) if new.id in each.sources]
+    found = found or [at for at, each in enumerate(entries) if _is_same(each, new)]
+    if not found:
+        entries.append(new)
+        return
+    at = min(found, key=lambda at: abs(find_sort_time(entries[at]) - find_sort_time(new)))
+    entries[at] = _merge(entries[at], new)
+
+
+def _is_same(known: Incident, new: Incident) -> bool:
+    """Return whether another witness has seen the episode of an entry."""
+    if new.kind == Kind.CLUSTER:
+        is_same = abs(known.end - new.end) <= START_TOLERANCE
+    elif new.kind == Kind.BGP and not new.nodes.keys() <= known.nodes.keys():
+        is_same = (
+            abs(known.begin - new.begin) <= TOLERANCE and (new.end or inf) <= (known.end or inf) + TOLERANCE
+        )
+    else:
+        is_same = (
+            max(known.begin, new.begin) <= min(_find_last_sight(known), _find_last_sight(new)) + TOLERANCE
+        )
+    return is_same and set(known.sources.values()).isdisjoint(new.sources.values())
 
 
 def _find_last_sight(incident: Incident) -> float:
-    """Return the last time at which the incident surely lasted.  Its witness may have died since."""
+    """Return until when another witness's incident may begin.  The witness of an open one may have died."""
+    if incident.is_begin_unknown:
+        return incident.end or inf
     return max(incident.begin, incident.last_begin, 0.0 if incident.is_end_unknown else incident.end)
 
 
 def _merge(known: Incident, new: Incident) -> Incident:
-    best = _choose_end(known, new)
-    merged = replace(
-        best,
-        begin=(max if best.kind == Kind.CLUSTER else min)(known.begin, new.begin),
-        count=max(known.count, new.count),
-        longest=max(known.longest, new.longest),
-        nodes=_unite(known.nodes, new.nodes, max),
-        node_total=max(known.node_total, new.node_total),
-        services=_unite(known.services, new.services, _take_first_end),
-        service_total=max(known.service_total, new.service_total),
-        takeovers=new.takeovers | known.takeovers,
-        takeover_total=max(known.takeover_total, new.takeover_total),
-        connections=_unite(known.connections, new.connections, _take_larger_counts),
+    merged, nodes = known, _unite(known.nodes, new.nodes, lambda first, later: first or later)
+    if not known.end or new.count > known.count:
+        start = new if known.is_begin_unknown and not new.is_begin_unknown else known
+        # A lost BGPPeer counts until each node has its session back.
+        end = max([new.end, *nodes.values()]) if new.end and all(nodes.values()) else 0.0
+        merged = replace(
+            new if end else known, end=end, begin=start.begin, is_begin_unknown=start.is_begin_unknown
+        )
+    return shorten(
+        replace(
+            merged,
+            id=known.id,
+            nodes=nodes,
+            node_total=max(known.node_total, new.node_total),
+            services=new.services | known.services,
+            service_total=max(known.service_total, new.service_total),
+            moved=known.moved + new.moved,
+            takeovers=new.takeovers | known.takeovers,
+            takeover_total=max(known.takeover_total, new.takeover_total),
+            connections=_unite_counts(known.connections, new.connections),
+            resets=_unite(known.resets, new.resets, _unite_counts),
+            sources=known.sources | new.sources,
+        )
     )
-    # These incidents last until each of their nodes or Services has recovered.
-    if ends := (merged.services if merged.kind == Kind.SERVICE else merged.nodes).values():
-        merged = replace(merged, end=max(ends) if all(ends) else 0.0)
-    return shorten(merged)
 
 
-def _choose_end(*versions: Incident) -> Incident:
-    """Return the version that says when and how the incident has ended.
-
-    A witness that has restarted meanwhile may have missed the end, and reports a later one.
-    """
-    most = max(each.count for each in versions)
-    ended = [each for each in versions if each.count == most and each.end]
-    return min(ended, key=lambda each: each.end) if ended else max(versions, key=lambda each: each.count)
-
-
-def _take_first_end(one: float, other: float) -> float:
-    return min(one, other) or max(one, other)
+def _add_gaps(entries: list[Incident], new: Incident) -> None:
+    """Merge gaps Service by Service, because each witness groups them in its own way."""
+    rest = dict(new.services)
+    related = ((at, each) for at, each in enumerate(entries) if not rest.keys().isdisjoint(each.services))
+    for at, known in sorted(related, key=lambda each: abs(each[1].begin - new.begin)):
+        seen = {
+            key: rest.pop(key)
+            for key in known.services.keys() & rest.keys()
+            if abs(known.begin - new.begin) < TOLERANCE
+            or (
+                known.begin < (rest[key] or new.begin)
+                and new.begin < (known.services[key] or known.end or inf)
+            )
+        }
+        if seen and not known.end:
+            ends = {key: end or seen.get(key, 0.0) for key, end in known.services.items()}
+            is_over = all(ends.values()) and (new.end or known.service_total <= len(ends))
+            entries[at] = replace(
+                known,
+                end=max(*ends.values(), new.end * (new.id == known.id)) if is_over else 0.0,
+                is_end_unknown=known.is_end_unknown or (new.is_end_unknown and ends != known.services),
+                services=ends,
+                sources=_take_first(known.sources | new.sources, MAX_LISTED),
+            )
+    if len(rest) == len(new.services) > 0:
+        entries.append(new)
+    elif rest and all(each.id != new.id for each in entries):
+        end, total = (
+            max(rest.values()) * all(rest.values()),
+            new.service_total - len(new.services) + len(rest),
+        )
+        entries.append(replace(new, end=end, services=rest, service_total=max(total, len(rest))))
 
 
 def _unite[T](one: Mapping[str, T], other: Mapping[str, T], choose: Callable[[T, T], T]) -> dict[str, T]:
     return {**one, **other, **{name: choose(one[name], other[name]) for name in one.keys() & other.keys()}}
 
 
-def _take_larger_counts(one: Connections, other: Connections) -> Connections:
-    return Connections(*map(max, one.numbers, other.numbers, strict=True))
+def _unite_counts(one: Mapping[str, Connections], other: Mapping[str, Connections]) -> dict[str, Connections]:
+    return _unite(one, other, lambda a, b: Connections(*map(max, a.numbers, b.numbers, strict=True)))

@@ -157,6 +157,9 @@ def _history() -> Parser:
         "service", nargs="?", metavar="[NAMESPACE/]SERVICE|NODE", help="only the incidents that have hit it"
     )
     flags.add_argument("--since", metavar="TIME", help="such as 12h, 3d or '2027-01-15 08:00' (local time)")
+    flags.add_argument(
+        "--all", action="store_true", help="list each repetition, and all Services of each incident"
+    )
     return flags
 
 

@@ -289,8 +289,8 @@ class ControlPlane:
         self.sender.send_bfd_peers()
         self.features.notify(lambda feature: feature.handle_bgp_sessions())
 
-    def _report_connections(self, node: str, connections: Connections) -> None:
-        self.features.notify(lambda feature: feature.handle_affected_connections(node, connections))
+    def _report_connections(self, node: str, service: str, connections: Connections) -> None:
+        self.features.notify(lambda feature: feature.handle_affected_connections(node, service, connections))
 
     def _publish_node_facts(self) -> None:
         self.reporter.publish_node_facts()

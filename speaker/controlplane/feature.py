@@ -156,7 +156,7 @@ class Context(NamedTuple):
     """Asks the features with `Feature.is_provisional`."""
     take_client_attempts: Callable[[], Mapping[Port, Tally]]
     """Asks the features with `Feature.take_client_attempts`."""
-    report_connections: Callable[[str, Connections], None]
+    report_connections: Callable[[str, str, Connections], None]
     """Tells the features with `Feature.handle_affected_connections`."""
     send: Callable[[ControlPlaneMessage], None]
     """Sends a message to the data plane."""
@@ -201,8 +201,8 @@ class Feature:
     def handle_bgp_sessions(self) -> None:
         """React to a change of this node's BGP sessions."""
 
-    def handle_affected_connections(self, node: str, connections: Connections) -> None:
-        """Note what a feature has done to connections because a node was silent."""
+    def handle_affected_connections(self, node: str, service: str, connections: Connections) -> None:
+        """Note what a feature has done to connections because of a node.  `service` may be ""."""
 
     def handle_failing_ports(self, failing: FailingPorts) -> None:
         """React to a peer's request for a test."""

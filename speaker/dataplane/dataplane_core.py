@@ -55,6 +55,7 @@ from speaker.dataplane.effects import (
     SetPingedAddresses,
     Snapshot,
 )
+from speaker.dataplane.interruptions import InterruptionCounter
 from speaker.dataplane.l2.budget import FrameKind
 from speaker.dataplane.l2.gratuitous import Series
 from speaker.dataplane.l2.link_state import LinkState
@@ -151,7 +152,7 @@ class DataPlaneCore:
             now=now,
             rng=fast_rng,
         )
-        self.reboots = RebootWatch(me)
+        self.reboots, self._interruptions = RebootWatch(me), InterruptionCounter()
         self._reminders = Reminders(fast_rng)
         self._neighbor_refresh = NeighborRefresh(self.ownership.budget)
         self.started_at = 0
@@ -191,6 +192,7 @@ class DataPlaneCore:
             self.own.link_hiccups.due_at,
             self.ownership.next_deadline(),
             self._reminders.due_at,
+            self._interruptions.due_at,
             self.self_checks.next_round_at,
         )
 
@@ -215,6 +217,9 @@ class DataPlaneCore:
             yield from self._check_for_reboots(now)
         if now >= self.self_checks.next_round_at:
             yield from self._run_self_checks(now)
+        side, has_peers = self.absences.roll_call.side, len(self.peers.view.members) > 1
+        if self._interruptions.review(side, now, has_peers=has_peers):
+            yield from self._publish_metadata(now)
 
     def _review_absences(self, now: float) -> Effects:
         """Draw the conclusions about the missing nodes, and send the questions of the next round."""
@@ -494,6 +499,7 @@ class DataPlaneCore:
             start_id=self._start_id,
             started_at=self.started_at,
             boot_id=self.boot_id,
+            interruptions=self._interruptions.counted,
         )
         self.peers.own_link_hiccups = self.own.link_hiccups.given_up
         if metadata != self.own.metadata:

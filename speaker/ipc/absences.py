@@ -6,9 +6,11 @@
 from __future__ import annotations
 
 from enum import Enum
-from typing import Final
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
+
+_Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 
 class OwnSide(Enum):
@@ -64,3 +66,12 @@ class Absence(msgspec.Struct, frozen=True, gc=False):
     """Tells this absence from the node's earlier ones."""
     is_overdue: bool = False
     """True once the fault has lasted for `--connection-wait`, even if the node's kernel has replied."""
+
+
+class Interruptions(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """How often a speaker has stood still or was cut off since its start, and for how long the last time."""
+
+    pauses: _Count = 0
+    pause_seconds: _Count = 0
+    outages: _Count = 0
+    outage_seconds: _Count = 0

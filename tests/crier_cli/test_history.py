@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import contextmanager
 
 import pytest
 
@@ -17,29 +18,44 @@ from tests.crier_cli.command import crier_json
 LEASES = f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases"
 
 
+@contextmanager
+def store(stage, recorded, reported=()):
+    leases = {RECORD_LEASE: (recorded, {}), "speaker-witness": (reported, {LABEL: LABEL_VALUE})}
+    for name, (incidents, labels) in leases.items():
+        metadata = {"name": name, "labels": labels, "annotations": {ANNOTATION: encode(incidents)}}
+        stage.rest.create(
+            LEASES, {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata}
+        )
+    try:
+        yield
+    finally:
+        for name in leases:
+            stage.rest.delete(f"{LEASES}/{name}")
+
+
 def test_history_selects_by_node_service_and_time(stage):
     now = time.time()
     pause = Incident(kind=Kind.NODE, subject="iris1", begin=now - 7200, end=now - 7190, cause=Cause.PAUSE)
     death = Incident(kind=Kind.NODE, subject="iris2", begin=now - 9000, services={"default/web": 0.0})
-    leases = {RECORD_LEASE: (pause, {}), "speaker-witness": (death, {LABEL: LABEL_VALUE})}
-    for name, (incident, labels) in leases.items():
-        metadata = {"name": name, "labels": labels, "annotations": {ANNOTATION: encode([incident])}}
-        stage.rest.create(
-            LEASES, {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata}
-        )
 
     def list_nodes(*arguments):
         return [
             each["nodes"][0] for each in crier_json(stage, "history", *arguments, status=Exit.OK)["incidents"]
         ]
 
-    try:
+    with store(stage, [pause], [death]):
         assert list_nodes() == ["iris2", "iris1"]
         assert list_nodes("iris1") == ["iris1"]
         assert list_nodes("web") == list_nodes("--since=1h") == ["iris2"]
-    finally:
-        for name in leases:
-            stage.rest.delete(f"{LEASES}/{name}")
+
+
+def test_a_service_that_a_cut_list_may_lack_is_unknown(stage):
+    death = Incident(kind=Kind.NODE, subject="iris2", begin=5, services={"m/web": 0.0}, service_total=120)
+    with store(stage, [death]):
+        for name in ("m/zoo", "zoo"):
+            assert len(crier_json(stage, "history", name, status=Exit.PARTIAL)["unknown"]) == 1
+        for name, count in (("a/zoo", 0), ("m/web", 1), ("web", 1), ("iris2", 1)):
+            assert len(crier_json(stage, "history", name, status=Exit.OK)["incidents"]) == count
 
 
 @pytest.mark.parametrize("text", ["48h", "2d", "2027-01-13T09:00+01:00"])

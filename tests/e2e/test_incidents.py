@@ -73,7 +73,7 @@ def test_a_pause_and_a_reboot_are_recorded():
         ended = time.time()
         pause = wait_for_incident(cluster, cause="pause", nodes=[owner])
         assert_covers(pause, began, ended)
-        assert (pause["services"], bool(pause["moved_vips"])) == ([WEB.key], True)
+        assert (pause["moved_services"], bool(pause["moved_vips"])) == ([WEB.key], True)
 
         idle = max(set(NODES) - set(trio.run(cluster.ready).values()))
         began = time.time()
@@ -139,6 +139,7 @@ def test_a_bad_week_outlives_a_restart_of_all_pods():
             trio.run(cluster.power_on, node)
         outage = wait_for_incident(cluster, kind="cluster")
         assert parse_time(outage["begin"]) <= began + 1 < parse_time(outage["end"])
+        assert (outage["hits_all"], outage["summary"]) == (True, "no speaker ran, for an unknown time")
 
         trio.run(cluster.ready)
         cluster.kill_controller()
@@ -148,24 +149,8 @@ def test_a_bad_week_outlives_a_restart_of_all_pods():
             trio.run(cluster.stop_speaker, node)
             cluster.start_speaker(node)
             trio.run(cluster.ready)
-        print(text := run_history(cluster))
+        print(text := run_history(cluster, "--all"))
         assert [each["summary"] for each in played if each["summary"] not in text] == []
-
-
-@pytest.mark.long
-def test_a_controller_that_outlives_all_nodes_knows_when_they_last_ran():
-    with open_cluster(ClusterSettings(2, (WEB,))) as cluster:
-        time.sleep(25)  # until the controller has found a speaker, and well after the installation
-        began = time.time()
-        for node in cluster.lan.nodes:
-            cluster.power_off(node)
-        time.sleep(10)
-        for node in cluster.lan.nodes:
-            trio.run(cluster.power_on, node)
-        for attempt in eventually():
-            with attempt:
-                assert began - 10 < parse_time(wait_for_incident(cluster, kind="cluster")["begin"]) <= began
-        print(run_history(cluster), time.strftime("%T", time.gmtime(began)))
 
 
 @pytest.mark.long

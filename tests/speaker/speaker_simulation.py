@@ -90,6 +90,7 @@ class Speaker(Delegate):
         rng = random.Random(f"{simulation.seed} {self.name} {simulation.now}")
         self.core = DataPlaneCore(settings, self._look_up, simulation.now, rng)
         self.started_at, self.core.boot_id = simulation.now, simulation.boot_ids[self.name]
+        self.core.started_at = int(simulation.now)
         self.ownership, self.peers = self.core.ownership, self.core.peers
         self.metadata = b""
         self.reached = self.stops = self.must_leave = False

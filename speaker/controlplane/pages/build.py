@@ -324,7 +324,7 @@ def find_shares(weights: NodeWeights) -> dict[str, float]:
 def _describe_member(member: MemberStatus) -> SpeakerMember:
     fields = asdict(member)
     del fields["stopping"], fields["bid"]  # only BGP failover reads them, and its result is in the sessions
-    del fields["crashed"], fields["start_id"], fields["started_at"]
+    del fields["crashed"], fields["start_id"], fields["started_at"], fields["interruptions"]
     return SpeakerMember(**fields)
 
 

@@ -74,8 +74,9 @@ class Remainder:
     orphans: list[FlowTuple] = field(default_factory=list)
     """The reply tuples of the entries with `Action.RESET`."""
     moved: Counter[bytes] = field(default_factory=Counter)
-    reset: Counter[bytes] = field(default_factory=Counter)
-    """The numbers of flows by their pod.  Each round counts the connections that are still open."""
+    """The numbers of flows by their pod."""
+    reset: Counter[tuple[bytes, Frontend]] = field(default_factory=Counter)
+    """The same by their pod and their frontend.  Each round counts those that are still open."""
 
 
 def apply_detours(detours: Mapping[Frontend, Detour], *, is_last: bool = False) -> Remainder:
@@ -110,7 +111,7 @@ def _sort_out(
                 yield entry
             case Action.RESET:
                 _prompt_client(prompter, entry)
-                remainder.reset[entry.reply.source] += entry.tcp_state < TCP_TIME_WAIT
+                remainder.reset[entry.reply.source, _find_frontend(entry)] += entry.tcp_state < TCP_TIME_WAIT
                 if entry.tcp_state != TCP_TIME_WAIT and len(remainder.orphans) < MAX_ORPHANS:
                     remainder.orphans.append(entry.reply)
             case Action.MOVE_IF_PROVISIONAL if len(remainder.unreplied) < MAX_UNREPLIED:

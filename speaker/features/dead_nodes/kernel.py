@@ -42,9 +42,12 @@ class Kernel:
     """Owns the table.  One task calls its methods, and another runs `follow_flows`."""
 
     def __init__(
-        self, table_name: str, request_write: Callable[[], None], report: Callable[[str, Connections], None]
+        self,
+        table_name: str,
+        request_write: Callable[[], None],
+        report: Callable[[str, str, Connections], None],
     ) -> None:
-        """`report` gets the numbers of the connections that were affected because of a node."""
+        """`report` gets the numbers of the connections that were affected because of a node, by Service."""
         self._report = report
         self._uncounted: dict[Frontend, str] = {}
         """The redirects that have ended, each with the node of its pod."""
@@ -164,9 +167,9 @@ class Kernel:
         self._rounds.handle_success(trio.current_time(), prompted=remainder.prompted)
         self._problem = ""
         for node, count in _sum_by_node(remainder.moved, plan.watched).items():
-            self._report(node, Connections(moved=count))
-        for node, count in _sum_by_node(remainder.reset if is_first else {}, plan.watched).items():
-            self._report(node, Connections(reset=count))
+            self._report(node, "", Connections(moved=count))
+        for (pod, frontend), count in (+remainder.reset).items() if is_first else ():
+            self._report(plan.watched.get(pod, ""), plan.owners.get(frontend, ""), Connections(reset=count))
 
     async def _count_redirected(self) -> None:
         """Count when a redirect ends.  Conntrack keeps a closed connection for two minutes."""
@@ -175,7 +178,7 @@ class Kernel:
             by_pod = await trio.to_thread.run_sync(flows.count_redirected, ended.keys())
             nodes = {frontend.address: node for frontend, node in ended.items()}
             for node, count in _sum_by_node(by_pod, nodes).items():
-                self._report(node, Connections(redirected=count))
+                self._report(node, "", Connections(redirected=count))
 
     async def _find_finished(self) -> None:
         if (started_at := trio.current_time()) < self._census_at:

@@ -67,6 +67,8 @@ class Plan:
     """The detours of all Services."""
 
     detours: dict[Frontend, Detour] = field(default_factory=dict)
+    owners: dict[Frontend, str] = field(default_factory=dict)
+    """The Service of each detour."""
     watched: dict[bytes, str] = field(default_factory=dict)
     """The addresses from which a packet is a sign of life, each with its gone node."""
     services: set[str] = field(default_factory=set)
@@ -156,6 +158,7 @@ def _add_detours(plan: Plan, inputs: Inputs, key: PortKey, pods: PortPods) -> No
         frontend = Frontend(address, pods.protocol, pods.port)
         ending = _list_ending(inputs, Target.CLUSTER_IP if kind is Kind.CLUSTER_IP else Target.VIP, [pods])
         plan.detours[frontend] = Detour(kind, pods.chosen, avoided, ending, sources)
+        plan.owners[frontend] = key.service
         if nodes:
             plan.nodes |= nodes
             plan.services.add(key.service)
@@ -165,11 +168,12 @@ def _add_detours(plan: Plan, inputs: Inputs, key: PortKey, pods: PortPods) -> No
 
 def _add_redirects(plan: Plan, inputs: Inputs, proxies: Sequence[bytes]) -> None:
     sources = {size: tuple(ip_network(each) for each in proxies if len(each) == size) for size in (4, 16)}
+    owners = {pod: key.service for key, pods in plan.ports.items() for pod in pods.gone}
     for pod, substitute, users in redirects.find_redirects(inputs, plan.ports):
         frontend = _make_frontend(pod)
         if not (own := sources[len(frontend.address)]) or frontend in plan.detours:
             continue
-        address = frozenset({frontend.address})
+        address, plan.owners[frontend] = frozenset({frontend.address}), owners.get(pod, "")
         if substitute is not None:
             ending = _list_ending(inputs, Target.BACKEND, users)
             plan.detours[frontend] = Detour(Kind.POD, (substitute,), address, ending, own)

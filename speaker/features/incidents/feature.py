@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from array import array
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from math import inf
@@ -14,7 +15,7 @@ from crier.kube import resources
 from crier.kube.errors import ApiError, NotFound
 from crier.kube.model import incidents
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.incidents import MAX_WITNESSES, Connections, IncidentLease, Kind
+from crier.kube.model.incidents import MAX_WITNESSES, RECORD_LEASE, Connections, Incident, IncidentLease, Kind
 from crier.kube.model.names import speaker_object_name
 from crier.ops import logs
 from crier.ops.clock import unix_time
@@ -39,6 +40,8 @@ REVIEW_INTERVAL: Final = 0.5
 REVIEW_DELAY: Final = 0.2
 """Seconds from a change to its review, so that the detour and the BGP routes of a failover come first."""
 WRITE_INTERVAL: Final = 2.0
+INDEX_DELAY, INDEX_INTERVAL = 60.0, 3600.0
+"""Seconds from a start or a write until the index is read, and then while the report has closed incidents."""
 MAX_BACKOFF: Final = 5.0
 """Longest pause in seconds after a failed request, so that the report follows the API server's return."""
 
@@ -61,7 +64,8 @@ class IncidentWitness(Feature):
         self._newly_silent: set[str] = set()
         self._judged: tuple[L2Plan, tuple[VipStatus, ...], frozenset[str]] | None = None
         """The plan, the VIPs and the silent nodes of the last verdicts on Services."""
-        self._written: list[incidents.Incident] = []
+        self._written: list[Incident] = []
+        self._index_due = Wakeup()
         self._connections = Counter(
             "crier_speaker_dead_node_connections_total",
             "Connections that this node has reset, prompted, moved or redirected because a node was silent.",
@@ -82,13 +86,14 @@ class IncidentWitness(Feature):
     def handle_members(self) -> None:
         dataplane = self._context.dataplane
         if dataplane.members is not None and dataplane.has_joined and dataplane.hello.membership:
-            self._newly_silent.update(self._silences.handle_members(dataplane.members, _now()))
+            nodes = self._context.cluster.nodes.objects
+            self._newly_silent.update(self._silences.handle_members(dataplane.members, nodes, _now()))
             self._first_start.handle_members(dataplane.member_statuses, _now())
             self._review_due.set()
 
     def handle_vip_statuses(self) -> None:
         before, self._vips = self._vips, self._context.dataplane.vip_statuses
-        if self._silences.silent_nodes:
+        if self._silences.has_silences:
             self._note_takeovers(before)
         self._request_review()
 
@@ -96,12 +101,13 @@ class IncidentWitness(Feature):
         self._sessions.update(self._context.bgp.sessions, self._context.bgp.announced, _now())
         self._review_due.set()
 
-    def handle_affected_connections(self, node: str, connections: Connections) -> None:
-        counts = dict(zip(Connections.__struct_fields__, connections.numbers, strict=True))
-        log.info("dead_node_connections", node=node, **counts)
-        for action, count in counts.items():
-            self._connections.add(action, amount=count)
-        self._silences.add_connections(node, connections)
+    def handle_affected_connections(self, node: str, service: str, connections: Connections) -> None:
+        if node != self._context.settings.node_name:  # otherwise this node is drained
+            counts = dict(zip(Connections.__struct_fields__, connections.numbers, strict=True))
+            log.info("dead_node_connections", node=node, service=service, **counts)
+            for action, count in counts.items():
+                self._connections.add(action, amount=count)
+        self._silences.add_connections(node, service, connections, _now())
         self._review_due.set()
 
     def list_metrics(self) -> Iterator[Family]:
@@ -124,8 +130,7 @@ class IncidentWitness(Feature):
                 if old.owner and new.owner and old.owner != new.owner:
                     new_owners[old.owner][address] = new.owner
         for node, owners in new_owners.items():
-            self._silences.add_takeovers(node, owners, _now())
-            self._silences.add_services(node, self._find_services(owners))
+            self._silences.add_takeovers(node, owners, self._find_services(owners), _now())
 
     def _find_services(self, addresses: Iterable[str]) -> set[str]:
         vips = (vip for address in addresses for vip in find_entries(self._plan.grouped.vips, address))
@@ -133,39 +138,75 @@ class IncidentWitness(Feature):
 
     async def _witness(self) -> None:
         await self._has_plan.wait()
-        lease = await self._read_own_lease()
+        while not self._context.dataplane.has_joined:
+            await self._review_due.wait()
+        lease = await self._read_lease(speaker_object_name(self._context.settings.node_name))
+        self._written = list(lease.incidents)
+        self._journal.adopt(lease.incidents)
         self._resume(lease.incidents)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write_reports)
+            nursery.start_soon(self._follow_index)
             while True:
                 is_busy = self._review(lease.created)
                 await self._review_due.wait(trio.current_time() + REVIEW_INTERVAL if is_busy else inf)
                 await trio.sleep(REVIEW_DELAY)
 
-    def _resume(self, earlier: tuple[incidents.Incident, ...]) -> None:
-        self._written, dataplane = list(earlier), self._context.dataplane
-        self._journal.adopt(earlier)
+    def _resume(self, earlier: Iterable[Incident]) -> None:
+        """Go on with the open incidents of an earlier witness."""
         for incident in (each for each in earlier if not each.end):
-            if incident.kind == Kind.NODE and dataplane.members is not None:
-                self._silences.resume(incident, dataplane.members, _now())
+            if incident.kind == Kind.NODE:
+                self._silences.resume(incident, _now())
             elif incident.kind == Kind.SERVICE:
                 self._gaps.resume(incident)
+                self._judged = None
             elif incident.kind == Kind.BGP:
-                self._sessions.resume(incident)
+                self._sessions.resume(incident, self._context.bgp.sessions, _now())
+
+    async def _follow_index(self) -> None:
+        """Forget what the record has.  After the start, take over what dead witnesses have left open."""
+        me, started_at = self._context.settings.node_name, _now()
+        while True:
+            await trio.sleep(INDEX_DELAY)
+            index = await self._read_lease(RECORD_LEASE)
+            self._journal.forget(index.receipts, _now())
+            left = (each for each in index.incidents if each.begin < started_at and not each.end)
+            self._resume(
+                each
+                for each in left
+                if (each.kind, each.subject) == (Kind.NODE, me)
+                or (each.kind == Kind.SERVICE and self._follows_services and not self._gaps.follows(each))
+            )
+            self._review_due.set()
+            started_at, is_waiting = 0.0, any(each.end for each in self._journal.incidents)
+            await self._index_due.wait(trio.current_time() + INDEX_INTERVAL if is_waiting else inf)
+
+    def _note_pods(self) -> None:
+        """Note the Services of any type that have a pod on the nodes that have just gone silent."""
+        nodes, self._newly_silent = {hash(name): name for name in self._newly_silent}, set()
+        services = defaultdict(set)
+        for each in self._context.cluster.slices.objects.values():
+            for node in nodes.keys() & array("q", each.ready + each.draining) if each.service_key else ():
+                services[nodes[node]].add(each.service_key)
+        for name, keys in services.items():
+            self._silences.add_services(name, keys)
 
     def _review(self, lease_created: float) -> bool:
         """Bring the journal up to date.  Return True if that is needed again soon, even without news."""
         now, context = _now(), self._context
-        while self._newly_silent and self._silences.rank < MAX_WITNESSES:
-            node, services = self._newly_silent.pop(), self._plan.services.items()
-            self._silences.add_services(node, (key for key, each in services if node in find_pod_nodes(each)))
+        if self._newly_silent and self._silences.rank < MAX_WITNESSES:
+            self._note_pods()
         self._silences.review(context.cluster.nodes.objects, now)
         self._judge_services(now)
         self._gaps.review(now)
         if self._sessions.needs_review(now):
             self._sessions.update(context.bgp.sessions, context.bgp.announced, now)
-        if outage := self._first_start.take_outage(lease_created, now):
-            self._journal.put(outage)
+        if self._first_start.is_undecided:
+            ready = {name for name, node in context.cluster.nodes.objects.items() if node.ready}
+            if outage := self._first_start.take_outage(
+                lease_created, ready & context.cluster.speaker_nodes(), now
+            ):
+                self._journal.put(outage)
         if self._journal.incidents != self._written:
             self._write_due.set()
         return (
@@ -197,20 +238,23 @@ class IncidentWitness(Feature):
         has_bgp = bool(self._context.cluster.bgp_peers.objects)
         owners = () if self._context.dataplane.is_cut_off else vips  # or this node's fault would count
         causes = {key: judge_service(plan.services[key], owners, silent, has_bgp=has_bgp) for key in keys}
-        self._gaps.update(causes, new, now)
+        hit = [key for key, cause in causes.items() if cause]
+        self._gaps.update(causes, new, now, planned=self._find_drained(hit, before[0] if before else plan))
 
-    async def _read_own_lease(self) -> IncidentLease:
-        """Return the previous speaker's report, once this speaker has joined gossip."""
+    def _find_drained(self, keys: Iterable[str], before: L2Plan) -> set[str]:
+        """Return the Services whose last pods were all on cordoned nodes."""
+        nodes = self._context.cluster.nodes.objects
+        last = ((key, find_pod_nodes(before.services[key])) for key in keys if key in before.services)
+        return {key for key, names in last if names and all(n in nodes and nodes[n].cordoned for n in names)}
+
+    async def _read_lease(self, name: str) -> IncidentLease:
         settings, failures = self._context.settings, 0
-        name = speaker_object_name(settings.node_name)
-        while not self._context.dataplane.has_joined:
-            await self._review_due.wait()
         while True:
             try:
                 data = await self._context.api.get(resources.LEASES, name, namespace=settings.namespace)
                 return IncidentLease.decode(data)
             except NotFound, DecodeError:
-                return IncidentLease(name, "", 0.0, ())
+                return IncidentLease()
             except ApiError:
                 failures += 1
                 await trio.sleep(backoff_seconds(failures))
@@ -226,6 +270,7 @@ class IncidentWitness(Feature):
                     context.api, context.settings, {incidents.ANNOTATION: incidents.encode(report)}
                 )
                 self._written, failures = report, 0
+                self._index_due.set()
             except ApiError as problem:
                 failures += 1
                 context.count_api_error(resources.LEASES.kind)

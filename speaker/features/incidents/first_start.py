@@ -1,11 +1,13 @@
 """Decides whether no speaker ran when this one started, as after a power cut.  Does no I/O.
 
-That is so if no peer has started earlier, although this node has had a speaker before.
+That needs proof for each other node: its speaker has started later, or Kubernetes has given the node up.
+Silence is no proof, because a firewall may block gossip.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from collections.abc import Set as AbstractSet
 from typing import Final
 
 from crier.kube.model.incidents import Incident, Kind
@@ -13,28 +15,32 @@ from speaker.ipc.messages import MemberStatus
 
 JOIN_TIME: Final = 5.0
 """Seconds after the join within which an older peer would have shown up."""
+PROOF_TIME: Final = 300.0
+"""Seconds after which this speaker stops waiting for the proof."""
 
 
 class FirstStart:
-    """Watches the first seconds of this speaker."""
+    """Watches the first minutes of this speaker."""
 
     def __init__(self, me: str) -> None:
         self._me = me
         self.is_undecided = True
         self._joined_at = 0.0
-        self._started_at = 0
+        self._starts: dict[str, int] = {}
 
     def handle_members(self, members: Iterable[MemberStatus], now: float) -> None:
         if self.is_undecided:
-            starts = {each.name: each.started_at for each in members if each.reachable}
-            self._joined_at, self._started_at = self._joined_at or now, starts.pop(self._me, 0)
-            self.is_undecided = all(at >= self._started_at for at in starts.values())
+            self._joined_at = self._joined_at or now
+            self._starts |= {each.name: each.started_at for each in members if each.reachable}
+            self.is_undecided = min(self._starts.values(), default=0) >= self._starts.get(self._me, 0)
 
-    def take_outage(self, lease_created: float, now: float) -> Incident | None:
-        """Return the outage that this start has ended, once.  The first speaker has created the Lease."""
+    def take_outage(self, lease_created: float, ready: AbstractSet[str], now: float) -> Incident | None:
+        """Return the outage that this start has ended, once.  `ready`: the ready Nodes with a speaker."""
         if not (self.is_undecided and self._joined_at and now >= self._joined_at + JOIN_TIME):
             return None
-        self.is_undecided = False
-        if not 0 < lease_created < self._started_at - 1:
+        is_first_ever = not 0 < lease_created < self._starts.get(self._me, 0) - 1
+        has_proof = ready <= self._starts.keys()
+        self.is_undecided = not (is_first_ever or has_proof or now >= self._joined_at + PROOF_TIME)
+        if is_first_ever or not has_proof:
             return None
         return Incident(kind=Kind.CLUSTER, begin=lease_created, end=self._joined_at)

@@ -6,10 +6,12 @@ are one incident.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final
+
+from msgspec.structs import replace
 
 from crier.kube.model.endpoints import find_usable_endpoints
 from crier.kube.model.incidents import Cause, Incident, Kind
@@ -42,8 +44,8 @@ def judge_service(
 
 @dataclass(slots=True)
 class _Group:
-    cause: str
-    begin: float
+    incident: Incident
+    """Without its Services and its end."""
     ends: dict[str, float] = field(default_factory=dict)
     """The end of each Service's gap; 0 while it lasts."""
     is_reported: bool = False
@@ -68,21 +70,31 @@ class ServiceGaps:
     def has_open_gaps(self) -> bool:
         return bool(self._groups)
 
+    def follows(self, incident: Incident) -> bool:
+        return any(map(self._unserved.get, incident.services))
+
     def resume(self, incident: Incident) -> None:
         """Go on with the gaps that the previous speaker has reported."""
-        group = _Group(incident.cause, incident.begin, dict(incident.services), is_reported=True)
+        group = _Group(incident, dict(incident.services), is_reported=True)
         self._groups.append(group)
         self._unserved |= {key: group for key, end in group.ends.items() if not end}
 
-    def update(self, causes: Mapping[str, Cause | None], new: AbstractSet[str], now: float) -> None:
-        """Apply the verdicts on some Services.  `new`: those of them that were not followed until now."""
+    def update(
+        self,
+        causes: Mapping[str, Cause | None],
+        new: AbstractSet[str],
+        now: float,
+        planned: Container[str] = (),
+    ) -> None:
+        """Apply the verdicts on some Services.  `new` were not followed so far; `planned` are drained."""
         for key, cause in causes.items():
             if cause is None:
                 if group := self._unserved.pop(key, None):
-                    self._end(group, key, now, is_short=now < group.begin + MIN_GAP)
+                    self._end(group, key, now, is_short=now < group.incident.begin + MIN_GAP)
                     group.is_end_unknown |= key in new
             elif key not in self._unserved:
-                self._unserved[key] = None if key in new else self._begin(key, cause, now)
+                gap = Incident(kind=Kind.SERVICE, cause=cause, begin=now, is_planned=key in planned)
+                self._unserved[key] = None if key in new else self._begin(key, gap)
 
     def remove_except(self, existing: Iterable[str], now: float) -> None:
         self.remove(self._unserved.keys() - existing, now)
@@ -97,23 +109,19 @@ class ServiceGaps:
         """Give the journal what has ended, and what has lasted for long."""
         for group in self._groups:
             is_over = all(group.ends.values())
-            if group.has_changed and group.ends and (is_over or now >= group.begin + SHORT_TIME):
+            if group.has_changed and group.ends and (is_over or now >= group.incident.begin + SHORT_TIME):
                 group.is_reported, group.has_changed = True, False
-                incident = Incident(
-                    kind=Kind.SERVICE,
-                    cause=group.cause,
-                    begin=group.begin,
-                    end=max(group.ends.values()) if is_over else 0.0,
-                    is_end_unknown=group.is_end_unknown,
-                    services=group.ends,
+                end, is_unknown = max(group.ends.values()) if is_over else 0.0, group.is_end_unknown
+                self._journal.put(
+                    replace(group.incident, end=end, is_end_unknown=is_unknown, services=group.ends)
                 )
-                self._journal.put(incident)
         self._groups = [each for each in self._groups if not all(each.ends.values())]
 
-    def _begin(self, key: str, cause: Cause, now: float) -> _Group:
-        young = (each for each in self._groups if each.cause == cause and now < each.begin + TOGETHER)
-        if (group := next(young, None)) is None:
-            self._groups.append(group := _Group(cause, now))
+    def _begin(self, key: str, gap: Incident) -> _Group:
+        young = (each for each in self._groups if gap.begin < each.incident.begin + TOGETHER)
+        alike = (each for each in young if replace(each.incident, begin=gap.begin) == gap)
+        if (group := next(alike, None)) is None:
+            self._groups.append(group := _Group(gap))
         group.ends[key], group.has_changed = 0.0, True
         return group
 

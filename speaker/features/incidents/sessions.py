@@ -22,9 +22,10 @@ class LostSessions:
     def needs_review(self, now: float) -> bool:
         return any(now <= each.begin + 2 * SHORT_TIME for each in self._lost.values())
 
-    def resume(self, incident: Incident) -> None:
-        """Go on with a loss that the previous speaker has reported."""
-        self._lost[incident.subject] = incident
+    def resume(self, incident: Incident, sessions: Iterable[SpeakerBgpSession], now: float) -> None:
+        """Go on with a loss that the previous speaker has reported.  The session may be back already."""
+        self._lost[incident.subject] = replace(incident, is_end_unknown=True)
+        self.update(sessions, (), now)
 
     def update(self, sessions: Iterable[SpeakerBgpSession], services: Iterable[str], now: float) -> None:
         """Apply the state of all sessions.  `services`: those that this node announces by BGP."""
@@ -37,7 +38,9 @@ class LostSessions:
         for name, incident in list(self._lost.items()):
             if name in by_peer and name not in self._established:
                 detail = incident.detail or by_peer[name].last_error[:MAX_TEXT]
-                self._lost[name] = replace(incident, detail=detail, nodes={self._me: 0.0})
+                self._lost[name] = replace(
+                    incident, detail=detail, nodes={self._me: 0.0}, is_end_unknown=False
+                )
                 if now >= incident.begin + SHORT_TIME:
                     self._journal.put(self._lost[name])
                 continue

@@ -1,50 +1,74 @@
-"""Turns absences into incidents: silences of other nodes, and outages of the own network.  Does no I/O.
+"""Turns absences into incidents: silences of other nodes, and outages of the network.  Does no I/O.
+
+A silence shows no cause, so the node itself tells it: each speaker gossips its `Interruptions`.
+
+    after the silence, the node has     cause
+    another boot ID                     reboot
+    counted an outage of its network    cut off
+    counted a pause                     pause
+    none of these                       unknown
 
 While this node's network is down, all peers seem silent.  Such a silence is *doubtful*.  It counts only if it
-outlasts the outage, or if the node turns out to have rebooted.
+outlasts the outage, or if the node has paused or rebooted.  If most nodes have had that outage, it was one of
+the network.  Otherwise this node was cut off, which the others report.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
-from crier.kube.model.incidents import MAX_WITNESSES, Cause, Connections, Incident, Kind, Takeover
+from crier.kube.model.incidents import MAX_WITNESSES, Cause, Connections, Incident, Kind, Takeover, sign
+from crier.kube.model.node import Node
 from speaker.features.incidents.journal import SHORT_TIME, Journal
-from speaker.ipc.absences import DEAD_STATES, Absence, NodeState, OwnSide
+from speaker.ipc.absences import Absence, Interruptions, NodeState, OwnSide
 from speaker.ipc.messages import Members, MemberStatus
 
 MIN_SILENCE: Final = 1.0
-"""Seconds of the shortest silence that is an incident although it has moved no VIP."""
-MIN_TOTAL_SILENCE: Final = 2.0
-"""The same if all peers were silent.  That may be an own outage which was too short to be noticed."""
+"""Seconds of the shortest silence that is an incident although it has hurt nobody."""
 MAX_DETECTION_TIME: Final = 1.5
-"""Seconds that count before this speaker has noticed a silence.  After its own pause, more would be wrong."""
 MAX_HANG_DETECTION_TIME: Final = 6.0
-REJOIN_TIME: Final = 5.0
-"""Seconds after an outage of the own network within which the peers are heard again."""
+"""Seconds after a node's last reply within which this speaker notices its silence, unless it is blind."""
+SETTLE_TIME: Final = 5.0
+"""Seconds after a return within which peers are heard again, and the features have counted connections."""
+READY_TIME: Final = 120.0
+"""Seconds for which a Node must be ready to end a silence for which the data plane has no absence."""
 
-_OUT_OF_SERVICE: Final = {NodeState.HUNG, NodeState.SILENT, *DEAD_STATES, NodeState.REPLYING}
+_OUT_OF_SERVICE: Final = {NodeState.HUNG, NodeState.SILENT, NodeState.DEAD, NodeState.REPLYING}
 """The states that are an incident.  STOPPING is mostly planned, and neither begins nor ends one."""
-_CAUSES: Final = {NodeState.RETURNED: Cause.PAUSE, NodeState.REBOOTED: Cause.REBOOT, NodeState.UNWATCHED: ""}
-"""The states that end an incident, each with its cause."""
+_FINAL_STATES: Final = {NodeState.RETURNED, NodeState.REBOOTED, NodeState.UNWATCHED}
 
 
 @dataclass(slots=True)
 class _Silence:
     incident: Incident
     noticed_at: float
-    is_resumed: bool = False
-    """True if only the previous speaker of this node has seen the node go missing."""
-    is_doubtful: bool = False
-    was_total: bool = False
-    """True if all peers were silent at once, and they are at least two."""
+    before: MemberStatus | None = None
+    """What the node had gossiped until then."""
     back_at: float = inf
+    is_over: bool = False
+    is_doubtful: bool = False
+    unready_at: float = inf
+    """When its Node was last seen not ready; infinite if the data plane follows the node."""
+
+    def update(self, **fields: Any) -> None:
+        self.incident = replace(self.incident, **fields)
+
+
+@dataclass(slots=True)
+class _Outage:
+    """A time in which this speaker has not heard most of the others."""
+
+    begin: float
+    is_begin_unknown: bool
+    peers: Mapping[str, MemberStatus]
+    """What the living ones had gossiped until then."""
+    end: float = inf
 
 
 class Silences:
@@ -53,10 +77,9 @@ class Silences:
     def __init__(self, me: str, journal: Journal) -> None:
         self._me, self._journal = me, journal
         self._silences: dict[str, _Silence] = {}
+        self._members: dict[str, MemberStatus] = {}
         self._absences: AbstractSet[Absence] = frozenset()
-        self._outage: Incident | None = None
-        """The outage of the own network, until it is clear whether the peers were at fault."""
-        self._has_peer_survived = False
+        self._outage: _Outage | None = None
         self.rank = 0
         """This speaker's place among the reachable ones by name.  The first ones are the witnesses."""
 
@@ -65,132 +88,210 @@ class Silences:
         silences = self._silences.items()
         return frozenset(name for name, each in silences if each.back_at == inf and not each.is_doubtful)
 
+    @property
+    def has_silences(self) -> bool:
+        return bool(self._silences)
+
     def needs_review(self, now: float) -> bool:
         """Return whether the passing of time alone can change something."""
         return self._outage is not None or any(
-            each.is_doubtful or now <= each.noticed_at + 2 * SHORT_TIME for each in self._silences.values()
+            each.back_at < inf or each.unready_at < now or now <= each.noticed_at + 2 * SHORT_TIME
+            for each in self._silences.values()
         )
 
-    def resume(self, incident: Incident, members: Members, now: float) -> None:
-        """Go on with a silence that the previous speaker has reported."""
-        if any(each.name == incident.subject and _is_back(each) for each in members.members):
-            self._journal.put(replace(incident, end=now, is_end_unknown=True))
-        else:
-            is_resumed = all(each.node != incident.subject for each in members.absences)
-            self._silences[incident.subject] = _Silence(incident, incident.begin, is_resumed)
-
-    def handle_members(self, members: Members, now: float) -> list[str]:
-        """Apply the data plane's report.  Return the nodes that have just gone silent."""
-        peers = [each for each in members.members if each.name != self._me]
-        self.rank = sum(each.name < self._me and _is_back(each) for each in peers)
-        changed = [each for each in members.absences if each not in self._absences]
-        self._absences, known = frozenset(members.absences), set(self._silences)
-        for absence in changed:
-            self._follow(absence, members.silence_ages.get(absence.node, 0.0), now)
-        self._end_resumed(peers, now)
-        self._note_total_silence(peers)
-        self._follow_own_network(now, is_connected=members.own_side is not OwnSide.CUT_OFF)
-        return sorted(self._silences.keys() - known)
-
-    def _follow(self, absence: Absence, age: float, now: float) -> None:
-        """Begin, continue or end a node's incident.  `age`: the seconds since its speaker's last reply."""
-        name, silence = absence.node, self._silences.get(absence.node)
-        if silence is None:
-            if absence.state in _OUT_OF_SERVICE:
-                limit = MAX_HANG_DETECTION_TIME if absence.state is NodeState.HUNG else MAX_DETECTION_TIME
-                incident = Incident(kind=Kind.NODE, subject=name, begin=round(now - min(age, limit), 3))
-                self._silences[name] = _Silence(incident, now)
-        elif absence.state in _CAUSES:
-            self._finish(self._silences.pop(name), _CAUSES[absence.state], now)
-        elif absence.state in _OUT_OF_SERVICE:
-            silence.back_at = inf
-        elif absence.state is not NodeState.STOPPING:
-            silence.back_at = min(silence.back_at, now)
-
-    def _end_resumed(self, peers: Iterable[MemberStatus], now: float) -> None:
-        """End the silences for which the data plane has no absence, once their nodes are back."""
-        for peer in filter(_is_back, peers):
-            if (silence := self._silences.get(peer.name)) and silence.is_resumed:
-                self._finish(self._silences.pop(peer.name), "", now)
-
-    def _note_total_silence(self, peers: Collection[MemberStatus]) -> None:
-        silent = {name for name, each in self._silences.items() if each.back_at == inf}
-        if len(peers) > 1 and all(each.name in silent for each in peers):
-            for silence in self._silences.values():
-                silence.was_total = True
-
-    def _follow_own_network(self, now: float, *, is_connected: bool) -> None:
-        if is_connected:
-            if self._outage is not None and not self._outage.end:
-                self._outage = replace(self._outage, end=now, nodes={self._me: now})
+    def resume(self, incident: Incident, now: float) -> None:
+        """Go on with a silence that an earlier speaker has reported."""
+        name, known = incident.subject, self._silences.get(incident.subject)
+        if known is not None and known.incident.kind == Kind.NODE:
+            known.incident = incident
             return
-        young = [each for each in self._silences.values() if now < each.noticed_at + REJOIN_TIME]
-        for silence in young:
-            silence.is_doubtful = True
-        if self._outage is None:
-            self._has_peer_survived = False
-            begin = min((each.incident.begin for each in young), default=now)
-            self._outage = Incident(kind=Kind.NETWORK, begin=begin)
-        self._outage = replace(self._outage, end=0.0)
+        self._silences[name] = silence = _Silence(incident, incident.begin, unready_at=now)
+        if _is_back(self._members.get(name)):
+            silence.back_at, silence.is_over = now, True
+            silence.update(is_end_unknown=True)
 
-    def add_services(self, node: str, services: Iterable[str]) -> None:
+    def handle_members(self, members: Members, nodes: Mapping[str, Node], now: float) -> list[str]:
+        """Apply the data plane's report.  Return the nodes that have just gone silent."""
+        before, self._members = self._members, {each.name: each for each in members.members}
+        self.rank = sum(each.name < self._me and _is_back(each) for each in members.members)
+        changed = [each for each in members.absences if each not in self._absences]
+        self._absences, begun = frozenset(members.absences), []
+        for absence in changed:
+            name, silence = absence.node, self._silences.get(absence.node)
+            if silence is not None and not silence.is_over:
+                self._follow(silence, absence.state, now)
+            elif absence.state in _OUT_OF_SERVICE:
+                self._begin(absence, members.silence_ages.get(name, 0.0), nodes.get(name), now)
+                begun.append(name)
+        self._note_own_pause(_count_interruptions(before.get(self._me), self._members.get(self._me)), now)
+        self._follow_own_network(members.own_side, has_lost_nodes=bool(begun), now=now)
+        return begun
+
+    def _begin(self, absence: Absence, age: float, node: Node | None, now: float) -> None:
+        """Begin a node's silence.  `age`: the seconds since its speaker's last reply."""
+        name, is_hung = absence.node, absence.state is NodeState.HUNG
+        if name in self._silences:
+            self._finish(self._silences[name])
+        incident = Incident(
+            kind=Kind.NODE,
+            subject=name,
+            begin=round(now - age, 3),
+            is_begin_unknown=age > (MAX_HANG_DETECTION_TIME if is_hung else MAX_DETECTION_TIME),
+            is_planned=node is not None and node.cordoned,
+            detail="its kernel replied, but its programs stood still" if is_hung else "",
+        )
+        self._silences[name] = _Silence(sign(incident, self._journal.witness), now, self._members.get(name))
+
+    def _follow(self, silence: _Silence, state: NodeState, now: float) -> None:
+        silence.unready_at = inf
+        if state in _OUT_OF_SERVICE:
+            silence.back_at = inf
+            silence.update(is_end_unknown=False)
+        elif state not in (NodeState.STOPPING, NodeState.REMOVED):
+            silence.back_at, silence.is_over = min(silence.back_at, now), state in _FINAL_STATES
+            if state is NodeState.REBOOTED:
+                silence.update(cause=Cause.REBOOT)
+            elif state is NodeState.UNWATCHED:
+                silence.update(is_end_unknown=True)
+
+    def _note_own_pause(self, own: Interruptions, now: float) -> None:
+        if own.pauses:
+            self._blur_times(now - own.pause_seconds, now)
+
+    def _blur_times(self, since: float, now: float) -> None:
+        """Keep only bounds for what this speaker has just noticed, because it was blind since that time."""
+        for silence in self._silences.values():
+            if silence.noticed_at > now - SETTLE_TIME:
+                silence.update(begin=min(silence.incident.begin, round(since, 3)), is_begin_unknown=True)
+            if now - SETTLE_TIME < silence.back_at < inf:
+                silence.update(is_end_unknown=True)
+
+    def _follow_own_network(self, side: OwnSide, *, has_lost_nodes: bool, now: float) -> None:
+        # An outage can be too short for the roll call to notice it.
+        is_alone = (
+            has_lost_nodes and len(self._members) > 2 and sum(map(_is_back, self._members.values())) < 2
+        )
+        is_blind, outage = side is OwnSide.CUT_OFF or is_alone, self._outage
+        young = [each for each in self._silences.values() if now < each.noticed_at + SETTLE_TIME]
+        if is_blind and (outage is None or outage.end < now - 2 * MAX_DETECTION_TIME):
+            if outage is not None:
+                self._judge_outage(outage, now)
+            self._outage = outage = self._begin_outage(young, now)
+        if outage is not None:
+            outage.end = inf if is_blind else min(outage.end, now)
+            for silence in young if is_blind else ():
+                silence.is_doubtful |= silence.back_at == inf
+            if now < outage.end + 1:
+                self._blur_times(outage.begin, now)
+
+    def _begin_outage(self, young: Iterable[_Silence], now: float) -> _Outage:
+        """Date an outage by the median of the new silences, because some may be faults of single nodes."""
+        lost = {each.incident.subject: each.incident for each in young if each.back_at == inf}
+        begins = sorted((each.begin, each.is_begin_unknown) for each in lost.values()) or [(now, False)]
+        living = self._members.keys() - (self.silent_nodes - lost.keys())
+        return _Outage(*begins[len(begins) // 2], {name: self._members[name] for name in living})
+
+    def add_services(self, node: str, services: Iterable[str], *, have_moved: bool = False) -> None:
         if silence := self._silences.get(node):
-            hit = silence.incident.services | dict.fromkeys(services, 0.0)
-            silence.incident = replace(silence.incident, services=hit)
+            new, incident = dict.fromkeys(services, 0.0), silence.incident
+            silence.update(services=incident.services | new, moved=incident.moved + tuple(new) * have_moved)
 
-    def add_takeovers(self, node: str, new_owners: Mapping[str, str], now: float) -> None:
+    def add_takeovers(
+        self, node: str, new_owners: Mapping[str, str], services: Iterable[str], now: float
+    ) -> None:
         """Note the new owner of each VIP that has left a node.  Only those from a silent node count."""
         if (silence := self._silences.get(node)) and silence.back_at == inf:
             after_ms = max(0, round(1000 * (now - silence.incident.begin)))
             new = {address: Takeover(owner, after_ms) for address, owner in new_owners.items()}
-            silence.incident = replace(silence.incident, takeovers=new | silence.incident.takeovers)
+            silence.update(takeovers=new | silence.incident.takeovers)
+            self.add_services(node, services, have_moved=True)
 
-    def add_connections(self, node: str, connections: Connections) -> None:
+    def add_connections(self, node: str, service: str, connections: Connections, now: float) -> None:
+        """Count for a node's silence.  Without one, ended connections are an incident of their own."""
+        witness, has_reset = self._journal.witness, connections.reset or connections.prompted
+        if node not in self._silences and has_reset:
+            late = Incident(kind=Kind.CONNECTIONS, subject=node, begin=now, is_planned=node == self._me)
+            self._silences[node] = _Silence(late, now, back_at=now, is_over=True)
         if silence := self._silences.get(node):
-            silence.incident = self._journal.add_connections(silence.incident, connections)
-        else:
-            self._journal.add_late_connections(node, connections)
+            incident = silence.incident
+            silence.update(
+                connections={witness: incident.connections.get(witness, Connections()) + connections}
+            )
+            if has_reset and service:
+                resets = incident.resets.get(witness, {})
+                silence.update(
+                    resets={witness: resets | {service: resets.get(service, Connections()) + connections}}
+                )
+                self.add_services(node, [service])
 
-    def review(self, existing_nodes: Container[str], now: float) -> None:
+    def review(self, nodes: Mapping[str, Node], now: float) -> None:
         """Give the journal what has ended, and what has lasted for long."""
         outage = self._outage
-        has_rejoined = outage is None or 0 < outage.end <= now - REJOIN_TIME
+        is_alone = outage is not None and outage.end == inf
+        has_rejoined = outage is None or now >= outage.end + SETTLE_TIME
         for name, silence in list(self._silences.items()):
+            if silence.unready_at < inf and not silence.is_over:
+                self._follow_resumed(silence, nodes.get(name), now)
             silence.is_doubtful &= not (has_rejoined and silence.back_at == inf)
-            if name not in existing_nodes:
-                self._remove(self._silences.pop(name), now)
-            elif (
-                silence.back_at == inf and not silence.is_doubtful and now >= silence.noticed_at + SHORT_TIME
-            ):
+            is_long = now >= silence.noticed_at + SHORT_TIME and not silence.is_doubtful
+            if now >= silence.back_at + SETTLE_TIME:
+                self._finish(self._silences.pop(name))
+            elif name not in nodes and silence.back_at == inf and not is_alone:
+                del self._silences[name]
+                if is_long or silence.incident.resets:
+                    self._report(replace(silence.incident, end=now, cause=Cause.REMOVED))
+            elif is_long and silence.back_at == inf:
                 self._report(silence.incident)
-        if outage and has_rejoined and not any(each.is_doubtful for each in self._silences.values()):
+        if outage is not None and has_rejoined:
+            self._judge_outage(outage, now)
+
+    def _follow_resumed(self, silence: _Silence, node: Node | None, now: float) -> None:
+        if _is_back(self._members.get(silence.incident.subject)):
+            silence.back_at, silence.is_over = now, True
+        elif node is None or not node.ready:
+            silence.unready_at = now
+        elif now >= silence.unready_at + READY_TIME:
+            self._follow(silence, NodeState.UNWATCHED, now)
+
+    def _judge_outage(self, outage: _Outage, now: float) -> None:
+        """Report the outage once most nodes say that they have had it, too.  A late port delays that."""
+        shortest, nodes = outage.end - outage.begin - SETTLE_TIME, {self._me: outage.end}
+        for name, before in outage.peers.items():
+            new = _count_interruptions(before, self._members.get(name))
+            if new.outages and new.outage_seconds >= shortest:
+                nodes[name] = outage.end
+        is_shared = len(nodes) > 1 and 2 * len(nodes) > len(outage.peers)
+        if is_shared:
+            incident = Incident(kind=Kind.NETWORK, begin=outage.begin, end=outage.end, nodes=nodes)
+            self._report(replace(incident, is_begin_unknown=outage.is_begin_unknown))
+        if is_shared or outage.peers.keys().isdisjoint(self._silences) or now >= outage.end + 4 * SHORT_TIME:
             self._outage = None
-            if self._has_peer_survived and outage.end - outage.begin >= MIN_SILENCE:
-                self._journal.put(outage)
 
-    def _remove(self, silence: _Silence, now: float) -> None:
-        """End the silence of a node whose Node is deleted."""
-        if silence.back_at < inf:
-            self._finish(silence, "", now)
-        elif now - silence.noticed_at >= SHORT_TIME and not silence.is_doubtful:
-            self._report(replace(silence.incident, end=now, cause=Cause.REMOVED))
-
-    def _finish(self, silence: _Silence, cause: str, now: float) -> None:
-        incident = replace(silence.incident, end=min(silence.back_at, now), cause=cause)
-        shortest = MIN_TOTAL_SILENCE if silence.was_total else 0.0 if incident.takeovers else MIN_SILENCE
-        if cause == Cause.REBOOT:
-            self._report(incident)
-        elif silence.is_doubtful:
-            self._has_peer_survived = True
-        elif incident.end - silence.noticed_at >= shortest:
+    def _finish(self, silence: _Silence) -> None:
+        new = _count_interruptions(silence.before, self._members.get(silence.incident.subject))
+        cause = silence.incident.cause or (
+            Cause.CUT_OFF if new.outages else Cause.PAUSE if new.pauses else ""
+        )
+        incident = replace(silence.incident, end=silence.back_at, cause=cause)
+        counts = not silence.is_doubtful or cause == Cause.PAUSE
+        is_noticeable = incident.takeovers or incident.end >= silence.noticed_at + MIN_SILENCE
+        if cause == Cause.REBOOT or incident.resets or (counts and is_noticeable):
             self._report(incident)
 
     def _report(self, incident: Incident) -> None:
-        """Report a silence as one of its witnesses.  A former witness still reports the end."""
-        known = (each for each in self._journal.incidents if each.subject == incident.subject)
-        if self.rank < MAX_WITNESSES or any(each.begin == incident.begin for each in known):
+        """Report as one of the witnesses.  A former witness still reports the end."""
+        is_known = any(each.id == incident.id for each in self._journal.incidents)
+        if self.rank < MAX_WITNESSES or is_known or incident.subject == self._me:
             self._journal.put(incident)
 
 
-def _is_back(member: MemberStatus) -> bool:
-    return member.reachable and not member.in_hiccup
+def _is_back(member: MemberStatus | None) -> bool:
+    return member is not None and member.reachable and not member.in_hiccup
+
+
+def _count_interruptions(before: MemberStatus | None, after: MemberStatus | None) -> Interruptions:
+    """Return a speaker's interruptions between two of its statuses; none if another speaker has started."""
+    if before is None or after is None or before.start_id != after.start_id:
+        return Interruptions()
+    old, new = before.interruptions, after.interruptions
+    return replace(new, pauses=new.pauses - old.pauses, outages=new.outages - old.outages)

@@ -150,15 +150,15 @@ class Backups:
                     busiest = lists.count_of_busiest_host(port, job.clients[port])
                     job.prompts_at[port] = [now + delay for delay in schedule_rounds(busiest, PROMPT_DELAYS)]
 
-    def take_first_prompts(self, now: float) -> dict[str, int]:
-        """Return for each node how many of its clients `take_due` will now prompt for the first time."""
-        counts = {}
+    def take_first_prompts(self, now: float) -> dict[str, Clients]:
+        """Return for each node the clients that `take_due` will now prompt for the first time."""
+        first: dict[str, Clients] = {}
         for job in self._jobs.values():
             due = {port for port, times in job.prompts_at.items() if times and now >= times[0]} - job.counted
             if due and not job.is_suspended:
                 job.counted |= due
-                counts[job.absence.node] = lists.count((port, job.clients[port]) for port in due)
-        return counts
+                first[job.absence.node] = {port: job.clients[port] for port in due}
+        return first
 
     def take_due(self, now: float) -> list[Clients]:
         """Return the clients to prompt now."""

@@ -10,6 +10,7 @@ All functions block.
 from __future__ import annotations
 
 import socket
+from collections import Counter
 from collections.abc import Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
@@ -28,6 +29,13 @@ class Connections(NamedTuple):
     entries: list[Entry]
     keys: list[bytes]
     """Those in the BPF program's tables."""
+
+    def count_by_port(self) -> Counter[lists.VipPort]:
+        tracked = (entry.original for entry in self.entries)
+        listed = {port: lists.count([(port, each)]) for port, each in lists.group(self.keys).items()}
+        return Counter(lists.VipPort(each.destination, each.destination_port) for each in tracked) | Counter(
+            listed
+        )
 
 
 def find(vips: AbstractSet[bytes], tables: FlowTables | None) -> Connections:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from itertools import chain
 from typing import Final
@@ -18,7 +18,7 @@ from crier.ops import logs
 from crier.ops.metrics import Family, unlabeled_metric
 from crier.ops.pacing import Wakeup, sleep_until_tick
 from speaker.controlplane.feature import Context, Feature
-from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.feature import ConnectionPersistence
 from speaker.features.waiting_clients import closing, lists
 from speaker.features.waiting_clients.backups import Backups
@@ -111,6 +111,15 @@ class WaitingClients(Feature):
         for delay in prompts.schedule_rounds(count if has_time else 1):
             await trio.sleep_until(started_at + delay)
             await trio.to_thread.run_sync(closing.prompt_both_ends, connections)
+        if has_time:  # a speaker that stops writes no further report
+            counts = await trio.to_thread.run_sync(connections.count_by_port)
+            self._report(self._context.settings.node_name, counts)
+
+    def _report(self, node: str, counts: Mapping[VipPort, int]) -> None:
+        """Tell the record of incidents whose clients are prompted because of a node."""
+        services = {port: planned.service.key for port, planned in _find_services(self._plan, counts.keys())}
+        for port, count in counts.items():
+            self._context.report_connections(node, services.get(port, ""), Connections(prompted=count))
 
     def _send(self, messages: Iterable[tuple[str, lists.Message]]) -> None:
         for node, message in messages:
@@ -149,9 +158,10 @@ class WaitingClients(Feature):
             await self._prompts_due.wait(self._backups.find_next_deadline())
             now = trio.current_time()
             if waiting := self._backups.list_waiting_ports():
-                self._backups.handle_pods(dict(_find_pod_nodes(self._plan, waiting)), now)
-            for node, count in self._backups.take_first_prompts(now).items():
-                self._context.report_connections(node, Connections(prompted=count))
+                found = _find_services(self._plan, waiting)
+                self._backups.handle_pods({port: find_ready_nodes(each.slices) for port, each in found}, now)
+            for node, clients in self._backups.take_first_prompts(now).items():
+                self._report(node, {port: lists.count([(port, each)]) for port, each in clients.items()})
             if due := self._backups.take_due(now):
                 log.info("prompting_clients", connections=sum(lists.count(each.items()) for each in due))
                 replies = chain.from_iterable(map(lists.list_replies, due))
@@ -171,10 +181,10 @@ class WaitingClients(Feature):
             await self._close(has_time=True)
 
 
-def _find_pod_nodes(plan: L2Plan, ports: AbstractSet[VipPort]) -> Iterator[tuple[VipPort, frozenset[str]]]:
-    """Yield those of these ports that belong to a Service, each with the nodes of its ready pods."""
+def _find_services(plan: L2Plan, ports: AbstractSet[VipPort]) -> Iterator[tuple[VipPort, PlannedService]]:
+    """Yield those of these ports that belong to a Service, each with that Service."""
     for planned in plan.services.values():
         numbers = [port.port for port in planned.service.ports if port.protocol == "TCP"]
         own = {VipPort(vip, number) for vip in map(ip_to_bytes, planned.addresses) for number in numbers}
         for port in own & ports:
-            yield port, find_ready_nodes(planned.slices)
+            yield port, planned

@@ -8,6 +8,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from crier.kube.model.incidents import Cause, Connections, IncidentLease
 from crier.kube.model.incidents import Kind as IncidentKind
 from speaker.controlplane.sender import describe_absent_nodes
 from speaker.dataplane.reports.members import MemberReport
@@ -24,8 +25,11 @@ from speaker.features.dead_nodes.timeline import (
     find_forgetting_time,
     select_avoided,
 )
+from speaker.features.incidents import service_gaps
 from speaker.features.incidents.feature import REVIEW_DELAY, REVIEW_INTERVAL
+from speaker.features.incidents.first_start import FirstStart
 from speaker.features.incidents.journal import Journal
+from speaker.features.incidents.service_gaps import ServiceGaps
 from speaker.features.incidents.silences import Silences
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.path_tests import REPLY_DELAY
@@ -44,6 +48,7 @@ if TYPE_CHECKING:
     from tests.speaker.speaker_simulation import Speaker
 
 LINK_INDEX: Final = 2
+INSTALLED_AT: Final = 0.5
 IPC_DELAY: Final = 0.002
 """Seconds until a report of the data plane reaches the features."""
 MEMBER_TIME: Final = 0.001
@@ -144,6 +149,7 @@ class ControlPlane:
     def handle_view(self, view: View) -> None:
         self.view = view
         self.detour.handle_view()
+        self.record.request_review()
         if self.waiting_clients is not None:
             self.waiting_clients.handle_view()
 
@@ -398,14 +404,16 @@ class WaitingClients:
 
 
 class Record:
-    """Drives `Silences` and `Journal` as `IncidentWitness` does.  The Lease is in the `Machine`."""
+    """Drives the witness's cores as `IncidentWitness` does.  The Lease is in the `Machine`."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane, self._world = plane, plane.world
         self._journal = Journal(plane.name)
-        self._silences = Silences(plane.name, self._journal)
+        self._silences, self._gaps = Silences(plane.name, self._journal), ServiceGaps(self._journal)
+        self._first_start = FirstStart(plane.name)
+        self._first_start.is_undecided = not plane.is_restarted
         self._timer = Timer(plane, self._review)
-        self._has_resumed = False
+        self._has_resumed = self._has_judged = False
 
     @property
     def silent_nodes(self) -> frozenset[str]:
@@ -413,21 +421,66 @@ class Record:
 
     def handle_members(self, members: Members, now: float) -> None:
         if members.joined:
-            self._silences.handle_members(members, now)
-            self._timer.set(now + REVIEW_DELAY)
+            view = self._plane.view
+            for name in self._silences.handle_members(members, view.nodes, now):
+                self._silences.add_services(
+                    name, (f"s{pod.service}" for pod in view.pods if pod.node == name)
+                )
+            self._first_start.handle_members(members.members, now)
+            self.request_review()
+
+    def handle_reset(self, node: str, service: str) -> None:
+        self._silences.add_connections(node, service, Connections(reset=1), self._world.now)
+        self.request_review()
+
+    def handle_index(self, index: IncidentLease) -> None:
+        """Read the index, as the speaker does a minute after its start or a write."""
+        self._journal.forget(index.receipts, self._world.now)
+        self.request_review()
+
+    def request_review(self) -> None:
+        if self._plane.members is not None and self._plane.members.joined:
+            self._timer.set(self._world.now + REVIEW_DELAY)
 
     def _review(self) -> None:
         plane, now = self._plane, self._world.now
-        if not self._has_resumed:
+        has_api, nodes = self._world.reaches_api(plane.name), plane.view.nodes
+        if has_api and not self._has_resumed:
             self._has_resumed = True
             self._journal.adopt(plane.machine.incidents)
-            for incident in plane.machine.incidents:
-                if incident.kind == IncidentKind.NODE and not incident.end:
-                    self._silences.resume(incident, plane.members, now)
-        self._silences.review(plane.view.nodes, now)
-        plane.machine.incidents = self._journal.incidents
-        if self._silences.needs_review(now):
+            for incident in (each for each in plane.machine.incidents if not each.end):
+                resume = (
+                    self._gaps.resume
+                    if incident.kind == IncidentKind.SERVICE
+                    else partial(self._silences.resume, now=now)
+                )
+                resume(incident)
+        if self._has_resumed:
+            self._silences.review(nodes, now)
+            self._judge_services(now)
+            ready = {name for name, node in nodes.items() if node.ready}
+            if outage := self._first_start.take_outage(INSTALLED_AT, ready, now):
+                self._journal.put(outage)
+            if has_api:
+                plane.machine.incidents = self._journal.incidents
+        is_unwritten = not self._has_resumed or plane.machine.incidents != self._journal.incidents
+        if (
+            is_unwritten
+            or self._silences.needs_review(now)
+            or self._gaps.needs_review
+            or self._first_start.is_undecided
+        ):
             self._timer.set(now + REVIEW_INTERVAL + REVIEW_DELAY)
+
+    def _judge_services(self, now: float) -> None:
+        was_following = self._has_judged
+        self._has_judged = self._silences.rank < service_gaps.WITNESSES or self._gaps.has_open_gaps
+        if self._has_judged:
+            served = {pod.service for pod in self._plane.view.pods if pod.node not in self.silent_nodes}
+            numbers = range(len(self._world.site.services))
+            causes = {f"s{each}": None if each in served else Cause.NO_POD for each in numbers}
+            self._gaps.update(causes, set() if was_following else causes.keys(), now)
+            self._gaps.review(now)
 
     def list_leftovers(self) -> Iterator[str]:
         yield from (f"the record calls {name} silent" for name in sorted(self.silent_nodes))

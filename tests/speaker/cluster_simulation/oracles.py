@@ -29,8 +29,6 @@ RULES: Final = {
 }
 TOLERANCE: Final = 0.5
 """Seconds by which a speaker may overestimate a silence, because it notices the node's return later."""
-RECORDED_TIME: Final = 10.0
-"""Seconds of a node's failure that the record must not miss."""
 MAX_DISAGREEMENT: Final = 130.0
 """Seconds for which a node may count as silent although it replies, and its Node is ready."""
 
@@ -119,17 +117,6 @@ def vips_stay(world: World, first_owners: Mapping[int, str]) -> Iterator[str]:
     for service, owner in world.connections.owners.items():
         if owner != first_owners[service]:
             yield f"the VIP of s{service} has moved from {first_owners[service]} to {owner}"
-
-
-def record_has_failures(world: World) -> Iterator[str]:
-    """Check that the record has a long failure of one node, if nothing else has happened."""
-    if len(world.story.events) != 1 or world.site.size < 3:
-        return
-    (event,) = world.story.events
-    is_failure = event.kind in (Kind.PAUSE, Kind.HANG, Kind.POWER_OFF) and event.seconds >= RECORDED_TIME
-    subjects = {each.subject for machine in world.machines.values() for each in machine.incidents}
-    if is_failure and len(event.nodes) == 1 and f"n{event.nodes[0]}" not in subjects:
-        yield f"no speaker reports an incident of n{event.nodes[0]}"
 
 
 def nothing_remains(world: World) -> Iterator[str]:

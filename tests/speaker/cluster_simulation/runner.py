@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from tests.speaker.cluster_simulation import oracles
+from tests.speaker.cluster_simulation.record import RecordKeeper
 from tests.speaker.cluster_simulation.stories import START, Story
 from tests.speaker.cluster_simulation.world import World
 
@@ -39,14 +40,20 @@ def _find_failures(world: World) -> Iterator[Failure]:
     def ask(oracle: Callable[..., Iterator[str]], *arguments: object) -> Iterator[Failure]:
         return (Failure(oracle.__name__, world.now, text) for text in oracle(world, *arguments))
 
+    def ask_record(problems: Iterator[str]) -> Iterator[Failure]:
+        return (Failure("record_is_true", world.now, text) for text in problems)
+
+    record = RecordKeeper(world)
     while world.now < START:
         world.step()
+        yield from ask_record(record.step())
     first_owners, end = dict(world.connections.owners), world.story.end
     busy_at = end
     while world.now < min(busy_at + MIN_REST, end + MAX_AFTERMATH):
         world.step()
         yield from ask(oracles.no_needless_reset)
         yield from ask(oracles.a_minority_waits)
+        yield from ask_record(record.step())
         world.connections.resets.clear()
         yield from ask(oracles.no_client_hangs)
         yield from ask(oracles.no_working_node_is_silent)
@@ -54,7 +61,7 @@ def _find_failures(world: World) -> Iterator[Failure]:
             busy_at = world.now
     yield from ask(oracles.nothing_remains)
     yield from ask(oracles.vips_stay, first_owners)
-    yield from ask(oracles.record_has_failures)
+    yield from ask_record(record.compare())
 
 
 def _is_at_rest(world: World) -> bool:

@@ -48,6 +48,18 @@ STORIES = {
         (Event(8, Kind.POWER_OFF, 160, (1,), delay=5), Event(13.2, Kind.SWITCH_REBOOT, 120)),
     ),
     "a node returns without its speaker": Story(Site(), (Event(8, Kind.POWER_OFF, 15, (1,), delay=160),)),
+    "a witness restarts during a death, and the node returns without its speaker": Story(
+        Site(), (Event(8, Kind.POWER_OFF, 75, (0,), delay=160), Event(40, Kind.UPGRADE, 5, (2,)))
+    ),
+    "pauses repeat between two outages of the LAN": Story(
+        Site(),
+        (
+            Event(8, Kind.SWITCH_REBOOT, 10),
+            *(Event(30 + 12 * number, Kind.PAUSE, 4.5, (number % 2,)) for number in range(4)),
+            Event(90, Kind.SWITCH_REBOOT, 10),
+        ),
+    ),
+    "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
 

@@ -56,7 +56,7 @@ async def after_each_input(cluster, *flags):
         await speaker.dataplane.send(FailingPorts("iris2", (TcpPort(VIP, 80),)))
         await speaker.dataplane.send(NotSent("iris2"))
         speaker.program._handle_bgp_sessions()
-        speaker.program._report_connections("iris2", Connections())
+        speaker.program._report_connections("iris2", "", Connections())
         await until(lambda: read_lease(cluster))
         await cluster.rest()  # until the control plane has seen all changes in the API
         yield speaker

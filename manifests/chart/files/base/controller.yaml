@@ -100,7 +100,7 @@ rules:
     verbs: [create]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    resourceNames: [crier-controller, crier-former-addresses, crier-dynamic-pools, crier-incidents]
+    resourceNames: [crier-controller, crier-former-addresses, crier-dynamic-pools, crier-incidents, crier-incident-archive]
     verbs: [get, update]
   # The speakers' Leases contain the addresses that their nodes have.
   - apiGroups: [coordination.k8s.io]

@@ -105,15 +105,15 @@ def test_only_metadata_with_the_prefix_is_crier_s() -> None:
 
 def test_fields_of_later_versions_are_ignored() -> None:
     # Append the abilities (7), four empty fields, `bid` with an extra element, no `vlans`, `start_id`,
-    # `started_at`, `profile`, `boot_id`, and a new field.
+    # `started_at`, `profile`, `boot_id`, `interruptions`, and a new field.
     longer = bytearray(
         EIGHT_FIELDS
         + b"\x07\x90\x90\x90\x00"
         + b"\x97\x01\x02\xc3\x00\xc2\x90\x09"
-        + b"\x90\x05\x06\x08\x09\x81\x01\x02"
+        + b"\x90\x05\x06\x08\x09\x90\x81\x01\x02"
     )
     start = len(b"\xc1crier\x01")
-    longer[start : start + 1] = b"\xdc\x00\x14"  # an array of 20
+    longer[start : start + 1] = b"\xdc\x00\x15"  # an array of 21
     read = member_metadata.decode(bytes(longer))
     assert (read.macs, read.abilities) == ((b"\x02\xc7\x1e\x07\x00\x0b",), 7)
     assert read.bid == MedBid(1, 2, is_sent=True)

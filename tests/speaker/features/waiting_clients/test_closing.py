@@ -13,6 +13,7 @@ from crier.net import conntrack, netlink
 from crier.net.conntrack import FlowTuple
 from crier.net.nftables.attributes import nest, number
 from lab.host import netns, run_directory
+from speaker.features.persistence.kernel.layout import FLOW_KEY
 from speaker.features.waiting_clients import closing
 from tests.speaker.features import running_features
 
@@ -55,7 +56,7 @@ def test_a_connection_that_ipvs_translates_is_closed_but_not_one_that_only_passe
 async def test_many_connections_get_more_rounds_unless_the_speaker_stops(
     cluster, monkeypatch, cause, count, rounds
 ):
-    monkeypatch.setattr(closing, "find", lambda *_: closing.Connections([], [b""] * count))
+    monkeypatch.setattr(closing, "find", lambda *_: closing.Connections([], [bytes(FLOW_KEY.size)] * count))
     monkeypatch.setattr(closing, "forget", MagicMock())
     monkeypatch.setattr(closing, "prompt_both_ends", prompt := MagicMock())
     async with running_features.after_each_input(cluster) as speaker:
