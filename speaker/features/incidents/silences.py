@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Final
 
@@ -69,6 +69,9 @@ class _Outage:
     peers: Mapping[str, MemberStatus]
     """What the living ones had gossiped until then."""
     end: float = inf
+    lost: set[str] = field(default_factory=set)
+    shared: set[str] = field(default_factory=set)
+    """The nodes that it has not heard, and those that say that they were cut off since then, too."""
 
 
 class Silences:
@@ -80,6 +83,8 @@ class Silences:
         self._members: dict[str, MemberStatus] = {}
         self._absences: AbstractSet[Absence] = frozenset()
         self._outage: _Outage | None = None
+        self._paused = -inf, -inf
+        """When this speaker's last pause began and ended."""
         self.rank = 0
         """This speaker's place among the reachable ones by name.  The first ones are the witnesses."""
 
@@ -123,7 +128,10 @@ class Silences:
             elif absence.state in _OUT_OF_SERVICE:
                 self._begin(absence, members.silence_ages.get(name, 0.0), nodes.get(name), now)
                 begun.append(name)
-        self._note_own_pause(_count_interruptions(before.get(self._me), self._members.get(self._me)), now)
+        if (own := _count_interruptions(before.get(self._me), self._members.get(self._me))).pauses:
+            self._paused = now - own.pause_seconds, now
+        if now < self._paused[1] + MAX_DETECTION_TIME:
+            self._blur_times(self._paused[0], now)
         self._follow_own_network(members.own_side, has_lost_nodes=bool(begun), now=now)
         return begun
 
@@ -154,10 +162,6 @@ class Silences:
             elif state is NodeState.UNWATCHED:
                 silence.update(is_end_unknown=True)
 
-    def _note_own_pause(self, own: Interruptions, now: float) -> None:
-        if own.pauses:
-            self._blur_times(now - own.pause_seconds, now)
-
     def _blur_times(self, since: float, now: float) -> None:
         """Keep only bounds for what this speaker has just noticed, because it was blind since that time."""
         for silence in self._silences.values():
@@ -177,12 +181,18 @@ class Silences:
             if outage is not None:
                 self._judge_outage(outage, now)
             self._outage = outage = self._begin_outage(young, now)
-        if outage is not None:
-            outage.end = inf if is_blind else min(outage.end, now)
-            for silence in young if is_blind else ():
-                silence.is_doubtful |= silence.back_at == inf
-            if now < outage.end + 1:
-                self._blur_times(outage.begin, now)
+        if outage is None:
+            return
+        outage.end = inf if is_blind else min(outage.end, now)
+        for silence in (each for each in young if is_blind and each.back_at == inf):
+            silence.is_doubtful = True
+            outage.lost.add(silence.incident.subject)
+        if now < outage.end + 1:
+            self._blur_times(outage.begin, now)
+        for name, before in outage.peers.items():
+            new = _count_interruptions(before, self._members.get(name))
+            if new.outages and now - new.outage_seconds <= outage.begin + SETTLE_TIME:
+                outage.shared.add(name)
 
     def _begin_outage(self, young: Iterable[_Silence], now: float) -> _Outage:
         """Date an outage by the median of the new silences, because some may be faults of single nodes."""
@@ -255,12 +265,8 @@ class Silences:
 
     def _judge_outage(self, outage: _Outage, now: float) -> None:
         """Report the outage once most nodes say that they have had it, too.  A late port delays that."""
-        shortest, nodes = outage.end - outage.begin - SETTLE_TIME, {self._me: outage.end}
-        for name, before in outage.peers.items():
-            new = _count_interruptions(before, self._members.get(name))
-            if new.outages and new.outage_seconds >= shortest:
-                nodes[name] = outage.end
-        is_shared = len(nodes) > 1 and 2 * len(nodes) > len(outage.peers)
+        nodes = dict.fromkeys(outage.shared, outage.end)
+        is_shared = self._me in nodes and 2 * len(nodes) > len(outage.peers) and outage.shared & outage.lost
         if is_shared:
             incident = Incident(kind=Kind.NETWORK, begin=outage.begin, end=outage.end, nodes=nodes)
             self._report(replace(incident, is_begin_unknown=outage.is_begin_unknown))

@@ -30,6 +30,8 @@ from tests.speaker.cluster_simulation.world import World
 
 SLACK: Final = 1.1
 """Seconds by which a stated time may be wrong.  The truth is sampled twice a second."""
+HANG_SLACK: Final = 2.0
+"""The same for the start of a hang, which only gossip's timeout shows."""
 RETURN_TIME: Final = 4.0
 """Seconds that the speakers may need to hear each other again.  Faults that are closer are one episode."""
 SURE_TIME: Final = 4.0
@@ -83,8 +85,15 @@ class Truth:
             if conditions["off"] or conditions["frozen"] or name in cut or conditions["no speaker"]:
                 failed.add(name)
             yield from ((condition, name) for condition, holds in conditions.items() if holds)
-        if len(lan.working) * 2 <= len(world.names):
+        if 2 * sum(world.now >= world.machines[name].frozen_until for name in lan.working) <= len(
+            world.names
+        ):
             yield "no majority", ""
+        awake = [name for name in world.names if world.is_working(name)] if cut else []
+        if cut and all(
+            2 * sum(lan.connects(name, other) for other in awake) <= len(world.names) for name in awake
+        ):
+            yield "split", ""
         if not lan.working:
             yield "no LAN", ""
         if not any(host.running for host in world.hosts.values()):
@@ -98,15 +107,7 @@ class Truth:
 
     def find(self, conditions: Iterable[str], name: str = "", gap: float = 0.0) -> list[Span]:
         """Return when any of these conditions held.  Spans that are at most `gap` seconds apart are one."""
-        joined: list[Span] = []
-        for span in sorted(
-            (s for each in conditions for s in self._spans[each, name]), key=lambda s: s.begin
-        ):
-            if joined and span.begin <= joined[-1].end + gap:
-                joined[-1].end = max(joined[-1].end, span.end)
-            else:
-                joined.append(Span(span.begin, span.end))
-        return joined
+        return _join((span for each in conditions for span in self._spans[each, name]), gap)
 
     def held(self, conditions: Iterable[str], name: str, begin: float, end: float) -> bool:
         return any(span.begin <= end and begin <= span.end for span in self.find(conditions, name))
@@ -202,7 +203,7 @@ class RecordKeeper:
             case Kind.NETWORK:
                 if not all(truth.held(["cut"], name, entry.begin, entry.end) for name in entry.nodes):
                     return "not all of these nodes were cut off"
-                return _check_times(entry, entry.end, truth.find(["no majority"], gap=RETURN_TIME))
+                return _check_times(entry, entry.end, truth.find(["split"], gap=RETURN_TIME))
             case Kind.CLUSTER:
                 others = (name for name in self._world.names)
                 is_true = all(
@@ -227,13 +228,9 @@ class RecordKeeper:
         world, truth = self._world, self._truth
 
         def is_covered(kind: Kind, subject: str, span: Span, delay: float = SLACK) -> bool:
-            return any(
-                each.kind == kind
-                and (subject == each.subject or (kind == Kind.SERVICE and subject in each.services))
-                and each.begin <= span.begin + delay
-                and each.end >= span.end - SLACK
-                for each in record
-            )
+            own = (each for each in record if each.kind == kind and subject in (each.subject, *each.services))
+            spans = _join((Span(each.begin, each.services.get(subject) or each.end) for each in own), SLACK)
+            return any(each.begin <= span.begin + delay and each.end >= span.end - SLACK for each in spans)
 
         def is_watched(span: Span, subject: str = "") -> bool:
             return not truth.held(["no majority"], "", span.begin - WRITE_TIME, span.end + SLACK) and any(
@@ -242,12 +239,14 @@ class RecordKeeper:
             )
 
         for name in world.names:
-            faults = [(span, SURE_TIME) for span in truth.find(["no kubelet", "paused", "apart"], name)]
-            faults += ((span, SURE_HANG_TIME) for span in truth.find(["frozen"], name))
-            for span, shortest in faults:
+            faults = [
+                (span, SURE_TIME, SLACK) for span in truth.find(["no kubelet", "paused", "apart"], name)
+            ]
+            faults += ((span, SURE_HANG_TIME, HANG_SLACK) for span in truth.find(["frozen"], name))
+            for span, shortest, delay in faults:
                 was_running = not truth.held(["no speaker"], name, span.begin - WRITE_TIME, span.begin - 0.01)
                 is_required = span.end - span.begin >= shortest and was_running and is_watched(span, name)
-                if is_required and not is_covered(Kind.NODE, name, span):
+                if is_required and not is_covered(Kind.NODE, name, span, delay):
                     yield f"the record lacks that {name} has failed from {span.begin:.1f} to {span.end:.1f}"
         for span in truth.find(["no LAN"]):
             is_seen = len(truth.list_witnesses(Span(span.begin, span.end + 60))) == len(world.names) > 2
@@ -279,6 +278,16 @@ class RecordKeeper:
         sure = Counter(key for name, key, at in self._resets if not truth.held(["no witness"], name, at, inf))
         if not sure <= recorded <= made:
             yield f"the record has the resets {dict(recorded)} instead of {dict(made)}"
+
+
+def _join(spans: Iterable[Span], gap: float) -> list[Span]:
+    joined: list[Span] = []
+    for span in sorted(spans, key=lambda each: each.begin):
+        if joined and span.begin <= joined[-1].end + gap:
+            joined[-1].end = max(joined[-1].end, span.end)
+        else:
+            joined.append(Span(span.begin, span.end))
+    return joined
 
 
 def _check_times(entry: Incident, end: float, faults: Iterable[Span]) -> str:
