@@ -49,6 +49,8 @@ class Connection:
     """Since when it is lost, and a new connection could succeed."""
     dropped_since: float = inf
     """Since when it is lost, and Kubernetes has dropped its pod."""
+    has_majority: bool = True
+    """Whether the node that must end it reached a majority when the oracles last looked."""
     reset_by: str = ""
 
     def __str__(self) -> str:

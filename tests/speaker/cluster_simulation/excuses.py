@@ -125,9 +125,16 @@ def lacks_proof(world: World, name: str) -> bool:
 
     The limits of a hanging client do not count meanwhile.
     """
-    replying = sum(world.reaches(name, other) for other in world.names)
     is_pair_without_gateway = world.site.size == 2 and not world.site.has_gateway
-    return not (2 * replying > world.site.size or world.gateway_replies(name) or is_pair_without_gateway)
+    return not (has_majority(world, name) or world.gateway_replies(name) or is_pair_without_gateway)
+
+
+def has_majority(world: World, name: str) -> bool:
+    """Apply failover.md: after an outage, a speaker "also waits until all nodes are back, for at most 40 s".
+
+    So the limits of a hanging client begin again when the majority returns.
+    """
+    return 2 * sum(world.reaches(name, other) for other in world.names) > world.site.size
 
 
 def find_end_of_boot(world: World, connection: Connection) -> float:

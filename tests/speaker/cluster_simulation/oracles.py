@@ -54,7 +54,7 @@ def a_minority_waits(world: World) -> Iterator[str]:
     for connection, cause in (
         world.connections.resets if world.now < event.at + min(event.seconds, excuses.SPLIT_TIME) else ()
     ):
-        if 2 * sum(world.reaches(connection.reset_by, name) for name in world.names) <= world.site.size:
+        if not excuses.has_majority(world, connection.reset_by):
             yield f"{connection} was reset by {cause}, which has no majority"
 
 
@@ -75,7 +75,8 @@ def no_client_hangs(world: World) -> Iterator[str]:
                 if each.first_node in each.lost
                 else each.first_node
             )
-            if excuses.lacks_proof(world, decider):
+            had_majority, each.has_majority = each.has_majority, excuses.has_majority(world, decider)
+            if excuses.lacks_proof(world, decider) or (each.has_majority and not had_majority):
                 each.replaceable_since = inf
             since = max(each.replaceable_since, excuses.find_end_of_boot(world, each))
             rule = RULES[each.target]
