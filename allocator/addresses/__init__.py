@@ -16,7 +16,7 @@ Which addresses may be used at all is decided in `crier/policy/`.
     address_range.py    finds the lowest free address of a pool
     avoided.py          addresses that other hosts use; `node_addresses.py` finds those of nodes
     former.py           reserves an address for the Service that lost it; `former_lease.py` stores that
-    reservations.py     the table of a reservation's states, and the index of all reservations
+    reservations.py     the states of a reservation, and the index of all reservations
     restore.py          gives a Service from a backup the addresses of its restored status
     dhcp.py             finds a Service's lease in a pool that gets its addresses by DHCP
     renumber.py         moves an address along when the LAN changes the addresses of its pool

@@ -26,7 +26,7 @@ from math import inf
 from allocator.addresses.assignment import Assignment
 from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.dhcp import LeaseKey, find_lease
-from allocator.addresses.refusal import Obstacle, Refusal, check_new_addresses, check_pool, check_reserved
+from allocator.addresses.refusal import Obstacle, Refusal, check_held, check_new_addresses, check_pool
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.table import MAX_REUSE_RISK, AllocationTable
 from crier.kube.model.address_ranges import is_suffix
@@ -46,7 +46,8 @@ def requests_other_pool(request: AddressRequest, pool: str, table: AllocationTab
     """Return whether the Service names another pool than `pool`, or wants DHCP and `pool` has none."""
     if request.wants_dhcp and not table.pools.pools[pool].uses_dhcp:
         return True
-    return request.pool not in ("", pool) and not request.is_pool_renamed
+    is_renamed = request.has_used_pool and request.pool not in table.pools.pools
+    return request.pool not in ("", pool) and not is_renamed
 
 
 def choose_addresses(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
@@ -61,8 +62,8 @@ def choose_addresses(request: AddressRequest, table: AllocationTable) -> Choice 
         return refusal
     if isinstance(choice := _choose_automatically(request, table), Refusal):
         return choice
-    # The Service waits for a reserved address, because a memory must not send it to another pool.
-    return check_reserved(choice.addresses, request, table) or choice
+    # The address is free within seconds, so that is no reason for another pool.
+    return check_held(choice.addresses, request, table) or choice
 
 
 def choose_second_address(
@@ -79,7 +80,7 @@ def choose_second_address(
             if version == 6 or request.prefer_dual
             else (address, *assignment.addresses)
         )
-        return check_reserved((address,), request, table) or Choice(pool.name, both)
+        return check_held((address,), request, table) or Choice(pool.name, both)
     if version == 6:
         return Refusal(Obstacle.NO_IPV6_LEFT, pool.name)
     return _refuse_until_leased(pool, request, table) or Refusal(Obstacle.NO_IPV4_LEFT, pool.name)
@@ -133,7 +134,7 @@ def choose_replacement(
         )
     else:
         choice = _choose_automatically(request, table)
-    return None if isinstance(choice, Refusal) or check_reserved(choice.addresses, request, table) else choice
+    return None if isinstance(choice, Refusal) or check_held(choice.addresses, request, table) else choice
 
 
 def choose_in_pool(
@@ -155,7 +156,8 @@ def choose_in_pool(
     for former in (ip for each in table.reservations.list_preferred(service) for ip in each.addresses):
         # Meanwhile a host may have taken the address.
         is_safe = former.version == version and _find_risk((former,), table) <= MAX_REUSE_RISK
-        if former in node_entries or (is_safe and table.is_available(former, pool, service, ports, key)):
+        is_first = is_safe and not table.reservations.find_rival(former, service)
+        if former in node_entries or (is_first and table.is_available(former, pool, service, ports, key)):
             return former
     free = table.find_best_address(pool, version, service, ports, key, below=request.refused_risk)
     # A node's own address is the last choice, because it has no failover.

@@ -9,8 +9,7 @@ For example, `web` and `dns` share 192.0.2.10, and a user gives `web` the port o
 `Release`.  Had its pool been deleted, it would be `KeepWithoutPool` for a grace period.
 
 A Service that names a pool which does not exist loses its addresses, unless it has got them under that name.
-The annotation `REQUESTED_POOL` tells the next controller that name.  Without it, a starting controller cannot
-tell a renamed pool from a misspelled one, and takes no address away.
+Only its annotations say so (`AddressRequest.has_used_pool`), so a restart of the controller changes nothing.
 
 Two more sources can name a Service's addresses: a status that is restored from a backup (`restore.py`), and
 spec.externalIPs (`external.py`), which counts only for a Service that has no address from elsewhere.
@@ -43,7 +42,7 @@ from allocator.addresses.state import AllocatorState
 from allocator.addresses.status_write import most_addresses_first
 from allocator.steps import Steps
 from crier.kube.model.addresses import Address, Family, family_of_all
-from crier.kube.model.annotations import ALLOCATED_FROM, FROM_EXTERNAL_IPS, REQUESTED_POOL
+from crier.kube.model.annotations import ALLOCATED_FROM, FROM_EXTERNAL_IPS
 from crier.kube.model.pool import Pool
 
 
@@ -55,14 +54,11 @@ class ExistingAddresses:
         self._table = state.table
         self._from_external_ips: set[str] = set()
         """The Services whose addresses match spec.externalIPs.  A tool may remove their annotation."""
-        self.requested_pools: dict[str, str] = {}
-        """The pool that each Service named when it last had addresses."""
         self.restores = Restores(state.table, state.former)
 
     def forget(self, service: str) -> None:
         """Forget a Service that was deleted."""
         self._from_external_ips.discard(service)
-        self.requested_pools.pop(service, None)
         self.restores.forget(service)
 
     def decide_all(self, reviews: list[ServiceReview], this_pass: PassInput) -> Steps[None]:
@@ -78,9 +74,6 @@ class ExistingAddresses:
             if this_pass.is_first:  # read what the previous controller has left in the annotations
                 state.former.restore_from_annotation(review.service, this_pass.now)
                 state.trials.restore(review.service)
-                if review.request and not review.status_addresses:
-                    self._table.reservations.waiting_since[key] = 0.0  # since before this controller's start
-                self._restore_requested_pool(review)
             review.decision = self._decide(review, this_pass)
             has_let_go = isinstance(review.decision, Allocate | Release) and key not in self.restores.waiting
             if has_let_go:
@@ -93,16 +86,10 @@ class ExistingAddresses:
         reviews.sort(key=self._priority)
         yield from state.for_each(reviews, decide)
 
-    def _restore_requested_pool(self, review: ServiceReview) -> None:
-        annotations, named = review.service.annotations, review.request.pool if review.request else ""
-        stored = annotations.get(REQUESTED_POOL, named if review.status_addresses else "")
-        if name := named if named == annotations.get(ALLOCATED_FROM) else stored:
-            self.requested_pools[review.service.key] = name
-
     def _reserve_lost(self, review: ServiceReview, now: float) -> None:
         if lost := _find_allocated(review):
             old = review.old_assignment
-            origin = old.origin if old else review.service.annotations[ALLOCATED_FROM]
+            origin = old.origin if old else review.old_pool
             self._state.former.reserve_lost(
                 review.service.key, lost, origin if review.is_evicted else None, now
             )
@@ -131,8 +118,6 @@ class ExistingAddresses:
             return Release()
         self.restores.note_arrival(service, this_pass)
         if request is not None:
-            if request.pool == self.requested_pools.get(key) and request.pool not in self._table.pools.pools:
-                request = replace(request, is_pool_renamed=True)
             review.events += [events.unknown_annotation(key, text) for text in request.warnings]
         old = review.old_assignment
         # The status counts at once only for a Service that is not in the table yet, as after a restart.
@@ -167,7 +152,7 @@ class ExistingAddresses:
         if self.restores.is_window_open(key, now):
             in_status = self._find_own(self._follow_prefix(review, review.status_addresses), request)
             is_restored = self.restores.reserve(review, request, in_status, now)
-            if is_restored and old and any(self._table.is_blocked(ip, key) for ip in present):
+            if is_restored and old and any(self._table.is_meant_for_other(ip, key) for ip in present):
                 # Restored Services may have each other's addresses, so one must let go.
                 return Allocate()
         assignment = self._assign_again(review, request, now)
@@ -201,9 +186,7 @@ class ExistingAddresses:
 
     def _follow_prefix(self, review: ServiceReview, addresses: tuple[Address, ...]) -> tuple[Address, ...]:
         """Renumber the addresses if their pool takes its IPv6 prefix from the LAN, and that has changed."""
-        old = review.old_assignment
-        pool = old.pool if old else review.service.annotations.get(ALLOCATED_FROM, "")
-        return move_to_present_prefix(addresses, pool, self._table.pools)
+        return move_to_present_prefix(addresses, review.old_pool, self._table.pools)
 
     def _assign_again(self, review: ServiceReview, request: AddressRequest, now: float) -> Assignment | None:
         """Assign the Service's addresses to it again.  Return None if it has none or may not keep them."""
@@ -225,7 +208,7 @@ class ExistingAddresses:
             (review.kept_half,) = addresses
         if not review.kept_half and not request.accepts_family(family):
             return None
-        pool = check_existing_addresses(addresses, request, self._table)
+        pool = check_existing_addresses(addresses, request, self._table, review.old_pool)
         if not isinstance(pool, Refusal):
             return self._state.assign(request, pool.name, addresses)
         why = explain(pool, request, self._table)
@@ -242,7 +225,7 @@ class ExistingAddresses:
         for address in sorted(
             _find_allocated(review), key=lambda ip: ip.version not in request.primary.versions
         ):
-            pool = check_existing_addresses((address,), request, self._table)
+            pool = check_existing_addresses((address,), request, self._table, review.old_pool)
             if isinstance(pool, Pool) and not requests_other_pool(request, pool.name, self._table):
                 self._reserve_lost(review, now)
                 review.kept_half = address
@@ -271,7 +254,7 @@ class ExistingAddresses:
             return Allocate()
         if request.why_invalid:
             review.events.append(events.invalid_request(key, request.why_invalid))
-        if request.is_pool_renamed:
+        if request.pool not in ("", assignment.pool):  # it was renamed
             review.events.append(events.unknown_pool(key, request.pool, assignment.pool))
         if not set(assignment.addresses) <= set(review.status_addresses):
             # The last write did not take effect, or another client has undone it.

@@ -16,7 +16,7 @@ from allocator.addresses.reservations import GRACE_PERIOD, RESERVATION_DURATION,
 from allocator.addresses.table import AllocationTable
 from allocator.timers import ServiceTimers
 from crier.kube.model.addresses import Address, family_of_all, parse_address
-from crier.kube.model.annotations import ADDRESS_POOL, ALLOCATED_FROM, FORMER_ADDRESSES, MAX_TEXT
+from crier.kube.model.annotations import ADDRESS_POOL, FORMER_ADDRESSES, MAX_TEXT
 from crier.kube.model.service import Service
 from crier.kube.model.timestamps import parse_time
 
@@ -74,7 +74,7 @@ class FormerAddresses:
         if not self._lacks_pool(present_addresses):
             self._keep_until.pop(service.key, None)
             return False
-        pool = service.annotations.get(ALLOCATED_FROM, "")
+        pool = service.allocated_from
         requested_pool = service.metallb_annotation(ADDRESS_POOL)
         awaits_repair = pool in faulty_pools and requested_pool in ("", pool)
         if awaits_repair or self._awaits_prefix(pool, present_addresses):
@@ -111,11 +111,11 @@ class FormerAddresses:
 
     def handle_absence(self, key: str, addresses: tuple[Address, ...], now: float) -> None:
         """Reserve the last `addresses` of a Service that is gone, and forget those that have expired."""
-        # It may have waited for hours, and its successor shall go on waiting.
+        # It may have waited for hours for its pool's repair, and its successor inherits that memory.
         addresses = addresses or next((each.addresses for each in self.list_involuntary(key)), ())
         self.release_all(key)
         if addresses:
-            self.reserve(Reservation(key, addresses, now + RESERVATION_DURATION, State.DELETED), now)
+            self.reserve(Reservation(key, addresses, now + RESERVATION_DURATION, State.REMEMBERED), now)
         lasting = [each for each in self._table.reservations.of(key) if now < each.until]
         self._table.set_reservations(key, lasting)
         if lasting:
@@ -144,10 +144,8 @@ class FormerAddresses:
     def restore_from_lease(self, reservations: Iterable[Reservation], now: float) -> None:
         """Restore the reservations that the previous controller has stored in the Lease."""
         for stored in sorted(reservations, key=lambda each: each.until):
-            # The Lease has no states.  The first pass shows which of the Services exist.
-            until = min(stored.until, now + RESERVATION_DURATION)
-            self.reserve(replace(stored, until=until, state=State.DELETED), now)
-            self.timers.add(stored.service, now)
+            self.reserve(replace(stored, until=min(stored.until, now + RESERVATION_DURATION)), now)
+            self.timers.add(stored.service, now)  # the first pass shows which of the Services exist
 
     def restore_from_annotation(self, service: Service, now: float) -> None:
         """Restore the reservations that the previous controller has written into the Service's annotation."""
@@ -201,14 +199,13 @@ class FormerAddresses:
         elif len(by_addresses) >= MAX_PER_SERVICE:
             del by_addresses[self._table.reservations.list_preferred(key)[-1].addresses]
         self._table.set_reservations(key, (by_addresses | {new.addresses: new}).values())
-        for time in {new.state_ends_at, new.until}:
-            if now < time <= new.until:
-                self.timers.add(key, time)
+        if now < new.until:
+            self.timers.add(key, new.until)
 
 
 def _age(reservation: Reservation, now: float) -> Reservation:
     """Return the reservation with the state that it has at this time."""
-    return replace(reservation, state=State.REMEMBERED) if reservation.state_ends_at <= now else reservation
+    return replace(reservation, state=State.REMEMBERED) if reservation.until <= now else reservation
 
 
 def is_one_per_family(addresses: tuple[Address, ...]) -> bool:

@@ -123,4 +123,4 @@ def decode(text: str) -> Iterator[Reservation]:
             addresses, until = parse_former(former)
         except ValueError:
             continue
-        yield Reservation(service, addresses, until, State.DELETED)
+        yield Reservation(service, addresses, until, State.REMEMBERED)

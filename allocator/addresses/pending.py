@@ -33,6 +33,8 @@ _OTHER_POOL_MAY_HELP: Final = frozenset(RefusalReason) - {
     RefusalReason.IN_USE, RefusalReason.WRONG_FAMILY, RefusalReason.INVALID,
 }  # fmt: skip
 """The refusals that can end when a user corrects an invalid pool."""
+_FAULT_MAY_CAUSE: Final = frozenset({RefusalReason.UNKNOWN_POOL, RefusalReason.EXHAUSTED})
+"""The refusals of a Service whose own pool is left out, or has lost addresses to an overlap."""
 
 
 class PendingServices:
@@ -77,15 +79,13 @@ class PendingServices:
         self._queues.discard(service)
         self._requests.pop(service, None)
         self.awaited_leases.pop(service, None)
-        self._reservations.waiting_since.pop(service, None)
 
-    def update(self, review: ServiceReview, now: float) -> None:
+    def update(self, review: ServiceReview) -> None:
         """Record whether a Service is pending after this pass, and which freed addresses may help it."""
         key, refusal, request = review.service.key, review.refusal, review.resolved_request
         if request is None or not review.is_pending:
             self.forget(key)
             return
-        self._reservations.waiting_since.setdefault(key, now)
         self.services.add(key)
         # Whatever its refusal, a Service would first get its reserved addresses back, which may become free.
         reserved = (address for each in self._reservations.of(key) for address in each.addresses)
@@ -116,7 +116,7 @@ class PendingServices:
         elif isinstance(review.decision, Keep):
             return events.additional_failed(key, why)
         requested_pool = review.request.pool if review.request else ""
-        if refusal.reason is RefusalReason.UNKNOWN_POOL and requested_pool in faulty_pools:
+        if refusal.reason in _FAULT_MAY_CAUSE and requested_pool in faulty_pools:
             # The pool exists, but is invalid.  So the remedy is to edit the pool instead of the Service.
             refusal = replace(refusal, hint="correct the pool", faulty_pool=requested_pool)
         return events.allocation_failed(key, why, refusal.find_remedy(key, self._pool_namespace))

@@ -10,7 +10,7 @@ A *pass* handles the Services that have changed, in three stages:
 An address that a Service loses goes to no other Service until the old Service's new status is written
 (`confirm_write`).  So two statuses never contain the same address, unless the Services can share it.
 
-A Service is *pending* while it lacks an address.  If it has lost addresses, a *reservation* keeps them for it
+A Service is *pending* while it lacks an address.  If it has lost addresses, others get them last
 (`former.py`).  A new address is on *trial* until a speaker has sent an ARP probe for it.  A
 `ServiceReview` collects the results of one pass for one Service.
 """
@@ -296,7 +296,7 @@ class Allocator:
         while freed := self.table.take_freed_addresses():
             yield from self._offer(freed, reviews, services, busy, this_pass)
         self._is_first_pass = False
-        return (yield from self._plan_writes(reviews.values(), now))
+        return (yield from self._plan_writes(reviews.values()))
 
     def _offer(
         self,
@@ -312,7 +312,8 @@ class Allocator:
             if new := [key for key in keys if key not in reviews and key not in busy]:
                 reviews.update((yield from self._review_existing(services, new, this_pass)))
 
-        yield from add_reviews(self._existing.restores.waiting | self._pending.find_waiting_for(freed))
+        returning = self.table.reservations.find_returning(freed)
+        yield from add_reviews(returning | self._pending.find_waiting_for(freed))
         others = yield from self._new.allocate_claimed(reviews.values())
         queues = self._pending.list_turns(freed, lambda key: key in reviews and reviews[key].is_pending)
         for (_, key), _ in groupby(merge((each.turn for each in others), *queues)):
@@ -411,7 +412,7 @@ class Allocator:
         # If the Service returns while its addresses are reserved, those that were announced get no new trial.
         self.trials.forget(key, may_return=bool(self.table.reservations.of(key)))
 
-    def _plan_writes(self, reviews: Iterable[ServiceReview], now: float) -> Steps[AllocationPlan]:
+    def _plan_writes(self, reviews: Iterable[ServiceReview]) -> Steps[AllocationPlan]:
         """Run stage 3: collect the writes and the new Events, and remember the pending Services."""
         writes: list[StatusWrite] = []
         new_events: list[ServiceEvent] = []
@@ -424,7 +425,7 @@ class Allocator:
                 write = self._plan_write(review)
                 if self.table.assignment_of(key) is None:
                     self._state.forget_sequence_number(key)
-            self._pending.update(review, now)
+            self._pending.update(review)
             review.events += self._explain_problems(review)
             new_events.extend(self.reported_events.replace_and_list_new(key, review.events))
             if write:
@@ -454,15 +455,11 @@ class Allocator:
 
     def _plan_write(self, review: ServiceReview) -> StatusWrite | None:
         key, mark = review.service.key, "true" if review.follows_external_ips else ""
-        assignment, requested_pools = self.table.assignment_of(key), self._existing.requested_pools
-        if assignment and review.request and review.request.pool:
-            requested_pools[key] = review.request.pool
-        elif assignment or not review.request:
-            requested_pools.pop(key, None)
+        assignment, request = self.table.assignment_of(key), review.request
         return plan_status_write(
             review.service,
             assignment,
-            requested_pool=requested_pools.get(key, ""),
+            requested_pool=request.pool if request and (assignment or request.has_used_pool) else "",
             # Values of annotations: the addresses on trial, and those of a deleted pool that stay reserved.
             untried=",".join(map(str, self.trials.untried_addresses(key))),
             former=self._former.format_annotation(key),

@@ -36,7 +36,8 @@ class Obstacle(Enum):
     NODE_ENTRY_DENIED = auto()
     NODE_ENTRY_REVOKED = auto()
     HOST_HAS_IT = auto()
-    RESERVED = auto()
+    HELD = auto()
+    """Another Service has lost the address, but may keep it for a few seconds."""
     LEASE_OF_OTHER = auto()
     DHCP_FOR_IPV6 = auto()
     POOL_WITHOUT_DHCP = auto()
@@ -74,10 +75,12 @@ def check_pool(pool: Pool, request: AddressRequest) -> Refusal | None:
 
 
 def check_existing_addresses(
-    addresses: tuple[Address, ...], request: AddressRequest, table: AllocationTable
+    addresses: tuple[Address, ...], request: AddressRequest, table: AllocationTable, given_by: str = ""
 ) -> Refusal | Pool:
-    """Check the addresses that a Service has.  Return their pool, or why the Service may not keep them."""
-    pool = table.pools.pool_that_may_allocate_all(addresses)
+    """Check the addresses that a Service has from the pool `given_by`.  Return their pool, or the refusal."""
+    if given_by and request.pool in table.pools.pools:  # of overlapping pools, the named one counts
+        given_by = request.pool
+    pool = table.pools.pool_that_may_allocate_all(addresses, given_by)
     if pool is None:
         return Refusal(Obstacle.IN_NO_POOL, addresses=addresses)
     # A mistake in the pool's serviceAllocation must not take addresses away from Services that have them.
@@ -98,7 +101,7 @@ def check_new_addresses(
 ) -> Refusal | Pool:
     """Check addresses that a Service does not have yet.  Return their pool, or why it may not get them.
 
-    Also refuse addresses that belong to a host or are reserved for another Service.
+    Also refuse addresses that a host has, or that another Service still holds.
     """
     pool = check_existing_addresses(addresses, request, table)
     if isinstance(pool, Refusal):
@@ -109,16 +112,16 @@ def check_new_addresses(
     for address in addresses:
         if table.find_host(address, request.tcp_ports):
             return Refusal(Obstacle.HOST_HAS_IT, pool.name, (address,))
-    return check_reserved(addresses, request, table) or pool
+    return check_held(addresses, request, table) or pool
 
 
-def check_reserved(
+def check_held(
     addresses: Iterable[Address], request: AddressRequest, table: AllocationTable
 ) -> Refusal | None:
-    """Return the refusal if the Service must wait for an address that is reserved for another one."""
+    """Return the refusal if an address is still in the status of a Service that is about to lose it."""
     for address in addresses:
-        if table.reservations.find_blocking(address, request.service, is_requested=bool(request.addresses)):
-            return Refusal(Obstacle.RESERVED, addresses=(address,))
+        if table.reservations.is_held_by_other(address, request.service):
+            return Refusal(Obstacle.HELD, addresses=(address,))
     return None
 
 

@@ -68,8 +68,8 @@ class AddressRequest:
     """The addresses in spec.externalIPs.  Those in one of the Service's pools are a request, too."""
     pool: str = ""
     """The pool that the Service names, or ""."""
-    is_pool_renamed: bool = False
-    """True if there is no such pool, but the Service has got its addresses under this name."""
+    has_used_pool: bool = False
+    """True if the Service has got addresses under this name.  If no pool has it any more, it was renamed."""
     ports: frozenset[ServicePort] = frozenset()
     """The ports that must not conflict with those of other Services; empty if the Service does not share."""
     listed_ports: tuple[ServicePort, ...] = ()
@@ -164,6 +164,7 @@ def read_request(service: Service, namespace_labels: Mapping[str, str]) -> Addre
     # The controller fills `service.ports` only for a Service that shares, and else `unshared_ports`.
     if len(service.ports) > MAX_SHARED_PORTS:
         invalid = f"a Service with metallb.io/allow-shared-ip can have at most {MAX_SHARED_PORTS} ports"
+    pool = service.metallb_annotation(names.ADDRESS_POOL)
     return AddressRequest(
         service=service.key,
         namespace=service.namespace,
@@ -176,7 +177,8 @@ def read_request(service: Service, namespace_labels: Mapping[str, str]) -> Addre
         wants_dhcp=wants_dhcp,
         why_invalid=invalid,
         external=tuple(parse_valid_addresses(islice(service.external_ips, MAX_EXTERNAL))),
-        pool=service.metallb_annotation(names.ADDRESS_POOL),
+        pool=pool,
+        has_used_pool=pool in (service.allocated_from, service.annotations.get(names.REQUESTED_POOL)),
         ports=ports_of(service),
         listed_ports=service.ports or service.unshared_ports,
         tcp_ports=service.tcp_ports,

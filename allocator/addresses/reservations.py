@@ -1,9 +1,7 @@
 """Defines the *reservations*, the addresses that Services have lost, and indexes them.
 
-A reservation never decides which pool another Service gets: its address counts as free, but is the last of
-its pool, and that Service may have to wait for it.
-
-`RULES` is the table of its states, and `former.py` applies it.
+A reservation only orders the free addresses of a pool: other Services get its address last, but at once.  So
+it never decides their pool.  `former.py` makes and ends reservations.
 """
 
 from __future__ import annotations
@@ -11,9 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
-from itertools import chain
-from math import inf
-from typing import Final, NamedTuple
+from itertools import chain, takewhile
+from typing import Final
 
 from crier.kube.model.addresses import Address
 from crier.kube.model.pool import Pool
@@ -21,7 +18,7 @@ from crier.kube.model.pool import Pool
 RESERVATION_DURATION: Final = 600.0
 """Seconds in which an edit of the pools can be reverted, and for which a deleted Service is remembered."""
 GRACE_PERIOD: Final = 15.0
-"""Seconds for which a deleted pool or Service may be about to return, as with `kubectl replace --force`.
+"""Seconds for which a deleted pool may be about to return, as with `kubectl replace --force`.
 MetalLB's end-to-end tests expect that a Service has addresses of another pool within 30 s."""
 
 
@@ -29,38 +26,17 @@ class State(IntEnum):
     """Why an address is reserved.  In a pool without a free address, a Service takes the lowest state."""
 
     REMEMBERED = 0
-    """The Service gave the address up, or one of the other states has ended."""
-    DELETED = 1
-    """The Service was just deleted."""
-    EVICTED = 2
+    """The Service gave the address up or was deleted, or another state has ended.  This lasts as long as the
+    Service exists, and else until `Reservation.until`."""
+    EVICTED = 1
     """An edit of the pools took the address away."""
-    HELD = 3
+    HELD = 2
     """The Service still has the address in its status, although no pool allows that."""
 
     @property
     def is_protected(self) -> bool:
-        return RULES[self].is_protected
-
-
-class Rule(NamedTuple):
-    lasts: float
-    """Seconds after the loss at which the state becomes `REMEMBERED`."""
-    is_protected: bool
-    """True if the Service returns as soon as it can, and others get the address only by a request."""
-    blocks_requests: bool
-    blocks_waiters: bool
-    """True if those that were waiting already wait on, unless they request it from the same namespace."""
-
-
-RULES: Final = {
-    #                      lasts                 protected  requests  waiters
-    State.HELD:       Rule(RESERVATION_DURATION, True,      True,     False),
-    State.EVICTED:    Rule(RESERVATION_DURATION, True,      False,    False),
-    State.DELETED:    Rule(GRACE_PERIOD,         False,     False,    True),
-    State.REMEMBERED: Rule(inf,                  False,     False,    False),
-}  # fmt: skip
-"""`HELD` becomes `EVICTED` when the address leaves the status.  Both end when the Service needs no address.
-`REMEMBERED` lasts as long as the Service exists, and else `RESERVATION_DURATION` from the loss."""
+        """True if the Service returns to the address as soon as it can, even from another one."""
+        return self is not State.REMEMBERED
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,10 +57,6 @@ class Reservation:
         """True if an edit of the pools took them.  The Service's annotation has these, a Lease the rest."""
         return self.origin is not None
 
-    @property
-    def state_ends_at(self) -> float:
-        return self.until - (RESERVATION_DURATION - RULES[self.state].lasts)
-
     def is_from(self, pool: Pool, *, is_requested: bool) -> bool:
         """Return whether this pool had the addresses.  One that has since lost `autoAssign` is another."""
         is_offered = pool.auto_assign or is_requested
@@ -101,8 +73,6 @@ class ReservationIndex:
     def __init__(self) -> None:
         self.changes = 0
         """Number of times that the reservations of a Service have changed."""
-        self.waiting_since: dict[str, float] = {}
-        """For each pending Service, the Unix time since which it has lacked an address."""
         self._by_service: dict[str, tuple[Reservation, ...]] = {}
         self._by_address: dict[Address, dict[State, dict[Reservation, None]]] = {}
 
@@ -134,24 +104,20 @@ class ReservationIndex:
         by_state = self._by_address.get(address) if self._by_address else None  # hashing an address is slow
         return next(reversed(by_state[max(by_state)])) if by_state else None
 
-    def find_blocking(self, address: Address, service: str, *, is_requested: bool) -> Reservation | None:
-        """Return the reservation that keeps a Service from getting the address, if there is one."""
-        if not (by_state := self._by_address.get(address)):
+    def find_rival(self, address: Address, service: str) -> Reservation | None:
+        """Return the reservation of an address whose state is the highest, and higher than the Service's."""
+        if (strongest := self.find_strongest(address)) is None:
             return None
-        own = max(
-            (each.state for each in self.of(service) if address in each.addresses), default=State.REMEMBERED
-        )
-        if own.is_protected:
-            return None
-        for state in sorted((each for each in by_state if each > own), reverse=True):
-            rule, last = RULES[state], next(reversed(by_state[state]))
-            if rule.blocks_requests if is_requested else rule.is_protected:
-                return last
-            was_waiting = self.waiting_since.get(service, inf) + RESERVATION_DURATION <= last.until
-            is_successor = is_requested and service.split("/")[0] == last.service.split("/")[0]
-            if rule.blocks_waiters and was_waiting and not is_successor:
-                return last
-        return None
+        own = (each.state for each in self.of(service) if address in each.addresses)
+        return strongest if strongest.state > max(own, default=State.REMEMBERED) else None
+
+    def find_returning(self, freed: Iterable[Address]) -> set[str]:
+        """Return the Services that would leave their addresses for one of these."""
+        reservations = (takewhile(lambda each: each.state.is_protected, self.at(ip)) for ip in freed)
+        return {each.service for each in chain.from_iterable(reservations)}
+
+    def is_held_by_other(self, address: Address, service: str) -> bool:
+        return (rival := self.find_rival(address, service)) is not None and rival.state is State.HELD
 
     def list_preferred(self, service: str) -> list[Reservation]:
         """Return the reservations of a Service in the order in which it wants their addresses.

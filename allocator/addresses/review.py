@@ -96,6 +96,11 @@ class ServiceReview:
     """The Events to record once the Service's new status is written."""
 
     @property
+    def old_pool(self) -> str:
+        """The pool from which the Service had its addresses before the pass, or ""."""
+        return self.old_assignment.pool if self.old_assignment else self.service.allocated_from
+
+    @property
     def is_pending(self) -> bool:
         return self.refusal is not None or self.is_deferred
 

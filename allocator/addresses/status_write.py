@@ -9,7 +9,7 @@ from allocator import events
 from allocator.addresses.assignment import Assignment
 from allocator.events import ServiceEvent
 from crier.kube.model.addresses import Address, parse_valid_addresses
-from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION, list_with_old_prefix
+from crier.kube.model.annotations import UNTRIED_ANNOTATION, list_with_old_prefix
 from crier.kube.model.service import Service
 
 
@@ -76,7 +76,7 @@ def plan_status_write(
     # Compare addresses, not texts: an address has several spellings, and the API adds fields.
     # A host name or an invalid text in the status makes the number of entries differ.
     has_addresses = wanted == in_status and len(in_status) == len(service.ingress_ips)
-    has_pool = service.annotations.get(ALLOCATED_FROM, "") == pool
+    has_pool = service.allocated_from == pool
     # If a client has removed this annotation, the controller does not write it again.
     has_untried = service.annotations.get(UNTRIED_ANNOTATION, untried) == untried
     if has_addresses and has_pool and has_untried and not service.proxied_ips:

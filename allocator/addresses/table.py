@@ -152,11 +152,9 @@ class AllocationTable:
         is_vip = isinstance(host, OtherHost) and self._is_api_server_vip(address, host, tcp_ports)
         return None if is_vip else host
 
-    def is_blocked(self, address: Address, service: str) -> bool:
-        """Return whether a host or a reservation keeps the address from a Service that does not name it."""
-        return bool(
-            self.find_host(address) or self.reservations.find_blocking(address, service, is_requested=False)
-        )
+    def is_meant_for_other(self, address: Address, service: str) -> bool:
+        """Return whether a host has the address, or another Service may return to it."""
+        return bool(self.find_host(address) or self.reservations.find_rival(address, service))
 
     def _is_api_server_vip(self, address: Address, host: OtherHost, tcp_ports: Iterable[int]) -> bool:
         """Return whether the address is the API server's VIP, which a Service provides on purpose.
@@ -193,7 +191,6 @@ class AllocationTable:
 
         1. For each base risk, from the lowest up: the first free or shareable address; else the one with the
            weakest `Claim`, which another Service had or requests; else a shareable one that is reserved.
-           The Service may have to wait for the last two.
         2. An avoided address, the lowest risk first.
         """
         ranges = [each for each in self._ranges.get(pool, ()) if each.version == version]
@@ -214,7 +211,7 @@ class AllocationTable:
             return None
 
         for risk in sorted({each.risk for each in ranges if each.risk < below}):
-            if address := find_lowest(risk, lambda each: self.is_blocked(each, service)):
+            if address := find_lowest(risk, lambda each: self.is_meant_for_other(each, service)):
                 return address
             if address := _find_weakest_claimed(each for each in ranges if each.risk is risk):
                 return address
@@ -226,9 +223,9 @@ class AllocationTable:
     def is_available(
         self, address: Address, pool: str, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> bool:
-        """Return whether the address is in the pool, and nothing keeps the Service from getting it."""
+        """Return whether the address is in the pool, no host has it, and the Service may share it."""
         owner = self._pools.pool_that_may_allocate(address)  # None for .0 and .255 with avoidBuggyIPs
-        if owner is None or owner.name != pool or self.is_blocked(address, service):
+        if owner is None or owner.name != pool or self.find_host(address):
             return False
         return not self.find_sharing_conflict(address, service, ports, key)
 
@@ -265,7 +262,7 @@ class AllocationTable:
             family_of_all(assignment.addresses)
         except ValueError as problem:
             raise AssignmentError(str(problem)) from None
-        pool = self._pools.pool_that_may_allocate_all(assignment.addresses)
+        pool = self._pools.pool_that_may_allocate_all(assignment.addresses, assignment.pool)
         if pool is None or pool.name != assignment.pool:
             raise AssignmentError(f"{format_quoted_list(assignment.addresses)} is not allowed in config")
         service, ports = assignment.service, assignment.ports
@@ -326,7 +323,7 @@ class AllocationTable:
         removed: list[Assignment] = []
         for assignment in assignments.values():
             addresses = renumber(assignment.addresses, before, self._pools)
-            pool = self._pools.pool_that_may_allocate_all(addresses)
+            pool = self._pools.pool_that_may_allocate_all(addresses, assignment.pool)
             try:
                 self.assign(replace(assignment, addresses=addresses, pool=pool.name if pool else ""))
             except AssignmentError:
@@ -340,7 +337,7 @@ class AllocationTable:
             for address in changed.addresses:
                 self._update_range(address)
             # Even if the Service has got them back: those that have waited for them may use another pool now.
-            if changed.state > State.REMEMBERED and changed not in self.reservations.of(service):
+            if changed.state is State.HELD and changed not in self.reservations.of(service):
                 self._freed.update(changed.addresses)
 
     def set_requested(self, service: str, addresses: Iterable[Address]) -> None:

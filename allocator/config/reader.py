@@ -34,6 +34,8 @@ class ConfigReader:
         """Faults of the newest pools."""
         self.errors = 0
         """How often changed pools have had faults."""
+        self.is_current = False
+        """False while the newest pools wait for labels."""
         self.advertisements: Sequence[L2Advertisement] = ()
         self._allocator, self._labels, self._features = allocator, labels, features
         self._valid_pools = LastValid(read_pools)
@@ -49,7 +51,8 @@ class ConfigReader:
         errors = tuple(Problem(key.partition("/")[2], why) for key, why in sorted(mirror.errors.items()))
         objects = [pool.without_status() for _, pool in sorted(mirror.objects.items())]
         seen = errors, objects, self._features.pool_inputs
-        if seen == self._pools_seen or not self._labels.keep_keys(_selected_keys(objects)):
+        self.is_current = seen == self._pools_seen or self._labels.keep_keys(_selected_keys(objects))
+        if seen == self._pools_seen or not self.is_current:
             return False
         self._pools_seen = seen
         valid_pools, problems = self._valid_pools.read(objects)

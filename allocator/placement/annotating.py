@@ -22,7 +22,6 @@ from typing import Final
 from allocator.addresses.status_write import StatusWrite
 from allocator.events import ServiceEvent
 from crier.kube.model.annotations import (
-    ALLOCATED_FROM,
     AVOIDED_NODES_ANNOTATION,
     CHOSEN_NODE_ANNOTATION,
     FORMER_ADDRESSES,
@@ -54,7 +53,7 @@ def make_node_write(service: Service, node: str, *events: ServiceEvent) -> Statu
         uid=service.uid,
         resource_version=service.resource_version,
         addresses=service.ingress_ips,
-        pool=service.annotations.get(ALLOCATED_FROM, ""),
+        pool=service.allocated_from,
         former=service.annotations.get(FORMER_ADDRESSES, ""),
         untried=service.annotations.get(UNTRIED_ANNOTATION, ""),
         document=service.document,

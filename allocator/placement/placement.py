@@ -375,7 +375,9 @@ class Placement:
     def _find_pool(self, service: Service) -> str:
         """Return the pool of a Service's VIPs, or "".  The annotation with its name may be missing."""
         address, configuration = self.vips.addresses_of(service.key)[0], self.chooser.configuration
-        pool = configuration.pools.pool_containing(parse_address(address)) if configuration else None
+        if configuration is None:
+            return ""
+        pool = configuration.pools.pool_that_may_allocate(parse_address(address), service.allocated_from)
         return pool.name if pool else ""
 
     def take_writes(

@@ -111,7 +111,7 @@ def find_pool_or_obstacle(
     ips = parse_status_addresses(service)
     if ips is None:
         return NotAnnounceable.INVALID_ADDRESS
-    pool = configuration.pools.pool_that_may_allocate_all(ips)
+    pool = configuration.pools.pool_that_may_allocate_all(ips, service.allocated_from)
     if pool is None:
         return NotAnnounceable.NOT_IN_POOL
     if not node_addresses:  # saves hashing each address

@@ -22,19 +22,23 @@ class AppliedVersions:
         self._mirrors, self._due = mirrors, due
         self._of_last_pass: dict[str, int] | None = None
         self._is_in_pass = False
+        self.has_postponed = False
+        """True while the last pass has left some changes to a later one."""
 
     @contextmanager
     def applying(self) -> Iterator[None]:
         """Run a pass.  Enter this context before the next `await` after the wakeup."""
         received, self._is_in_pass = self._read_received(), True
         yield
-        self._of_last_pass, self._is_in_pass = received, False
+        self._is_in_pass = False
+        if not self.has_postponed:
+            self._of_last_pass = received
 
     def read(self) -> dict[str, int]:
         """Return the versions by the plural of their kind; none before the first pass has ended."""
         if self._of_last_pass is None:
             return {}
-        if not self._is_in_pass and not self._due.is_set:
+        if not (self._is_in_pass or self._due.is_set or self.has_postponed):
             self._of_last_pass = self._read_received()  # the changes since the last pass needed none
         return self._of_last_pass
 

@@ -289,6 +289,19 @@ async def watch[T](
             await trio.sleep(backoff_seconds(failures))
 
 
+async def catch_up[T](
+    api: Api, resource: Resource, mirror: Mirror[T], *, namespace: str | None = None, name: str = ""
+) -> None:
+    """Apply all changes so far, or those of one object, without waiting for the watch.  Raises ApiError."""
+    selector = f"metadata.name={name}" if name else ""
+    pages = [page async for page in api.list_pages(resource, namespace=namespace, field_selector=selector)]
+    decoder, version = EventDecoder(mirror.decode), version_number(pages[0].resource_version)
+    changes = [change for page in pages for item in page.items if (change := decoder.decode_object(item))]
+    deleted = set() if name else mirror.objects.keys() - {change.key for change in changes}
+    for change in (*changes, *(Change[T](key, None, version=version) for key in deleted)):
+        mirror.apply(change, received_at=monotonic())
+
+
 class _Watcher[T]:
     """Lists and watches the objects of one kind, and applies the changes to a `Mirror`."""
 

@@ -61,7 +61,9 @@ class LastValid[T: ConfigObject, V]:
         """Return what is valid in the objects to use, and all errors of the newest versions."""
         newest = tuple(newest)
         value, problems = self._read(newest)
-        chosen = self._versions.choose(newest, {problem.name for problem in problems})
+        # An overlap of two pools needs no memory: `read_pools` settles it, in the same way after a restart.
+        faulty = {each.name for each in problems if each.overlapped_pool in ("", each.name)}
+        chosen = self._versions.choose(newest, faulty)
         # If a previous version was chosen, parse again with it, but keep the errors of the newest versions.
         if chosen != newest:
             value, _ = self._read(chosen)

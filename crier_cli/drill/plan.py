@@ -11,7 +11,7 @@ from crier.diagnosis.diagnose import diagnose
 from crier.election.cluster_state import Configuration
 from crier.election.ranking import ClusterFacts, VipFacts, rank_nodes, split_into_tiers
 from crier.inspect.cluster import ClusterState
-from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
+from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.service import Service
 from crier.ops.text import short_list
@@ -72,7 +72,7 @@ def make_plan(cluster: ClusterState, service: Service, chosen: Sequence[str], *,
     decision = election.find_decision(service.key)
     is_routed = not decision.candidates
     if is_routed and not cluster.bgp_advertisements:
-        if cluster.may_be_announced_elsewhere(service.annotations.get(ALLOCATED_FROM, "")):
+        if cluster.may_be_announced_elsewhere(service.allocated_from):
             raise CliError(
                 Exit.USAGE, "another program announces this pool, so Crier cannot move its addresses"
             )

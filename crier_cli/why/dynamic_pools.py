@@ -13,7 +13,6 @@ from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.addresses import parse_valid_addresses
-from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.dynamic_pools import WantedLease
 from crier.kube.model.service import Service
 
@@ -21,7 +20,7 @@ from crier.kube.model.service import Service
 def explain_dynamic_addresses(cluster: ClusterState, service: Service) -> Iterator[Finding]:
     """Yield where the Service's addresses come from; nothing if they are fixed."""
     addresses = tuple(parse_valid_addresses(service.ingress_ips))
-    prefix = cluster.dynamic_pools.prefixes.get(service.annotations.get(ALLOCATED_FROM, ""))
+    prefix = cluster.dynamic_pools.prefixes.get(service.allocated_from)
     if prefix is not None and any(address in prefix for address in addresses):
         text = f"the pool follows the LAN's prefix, now {prefix}; the Service keeps its suffix"
         yield step_finding(StepName.PREFIX, "ok", text)

@@ -15,7 +15,6 @@ from collections.abc import Iterable, Sequence
 from crier.election.cluster_state import Configuration, parse_status_addresses
 from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
-from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.pool import PoolObject, ResolvePools, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import Condition, make_validity_condition
@@ -112,10 +111,9 @@ class ActiveConfig:
         if self.in_use is None or not faulty_pools:
             return ""
         for service in services:
-            # The controller notes in this annotation from which pool the addresses come.
-            pool = service.annotations.get(ALLOCATED_FROM, "")
+            pool = service.allocated_from
             ips = parse_status_addresses(service) if pool in faulty_pools else ()
-            if ips and self.in_use.pools.pool_that_may_allocate_all(ips) is None:
+            if ips and self.in_use.pools.pool_that_may_allocate_all(ips, pool) is None:
                 return (
                     f"service {service.key} has {', '.join(map(str, ips))} from pool {pool}: {self._problems}"
                 )
@@ -126,7 +124,7 @@ def find_service_outside_pools(configuration: Configuration, announced: Iterable
     """Return an error that names a Service with an address outside of the new pools, or ""."""
     for service in sorted(announced, key=lambda service: service.key):
         ips = parse_status_addresses(service)
-        if ips and configuration.pools.pool_that_may_allocate_all(ips) is None:
+        if ips and configuration.pools.pool_that_may_allocate_all(ips, service.allocated_from) is None:
             shown = ", ".join(map(str, ips))
             return (
                 f"service {service.key!r} has not moved yet: {shown} is in no pool of the new configuration"

@@ -121,7 +121,7 @@ class Cluster:
         await until(lambda: self.ips(name))
 
     async def add_pool(self, name: str, *addresses: str, **spec: Any) -> None:
-        """Add a pool, and wait until the controllers have it.  The next Service could overtake it."""
+        """Add a pool, and wait until the controllers have it."""
         body = {
             "apiVersion": IP_ADDRESS_POOLS.api_version,
             "kind": "IPAddressPool",

@@ -36,6 +36,7 @@ def lb(family: str = "v4", *ingress: str, ip: str = "", **annotations: str) -> S
     the prefix and with `_` instead of `-`; `ips` stands for loadBalancerIPs.
     """
     names = {"ips": "loadBalancerIPs", "pool": "address-pool", "share": "allow-shared-ip"}
+    names["allocated_from"] = "ip-allocated-from-pool"
     notes = {f"metallb.io/{names[name]}": value for name, value in annotations.items()}
     return service("default/s", family, *ingress, load_balancer_ip=ip, annotations=notes)
 
@@ -236,7 +237,7 @@ CASES = [
     gets("it asked for another pool", lb("v4", "192.0.2.0", pool="two"), "198.51.100.16", pool="two"),
     gets(
         "the controller starts, and its pool has got another name",
-        lb("v4", "192.0.2.1", pool="gone"),
+        lb("v4", "192.0.2.1", pool="gone", allocated_from="gone"),
         "192.0.2.1",
         pools=(ONE,),
         UnknownPool='there is no pool "gone"; the Service keeps its address from pool "one"',

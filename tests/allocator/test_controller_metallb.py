@@ -139,10 +139,9 @@ async def test_overlapping_pools_one_after_the_other(open_any_cluster: OpenClust
         assert {(name, said) for name, said, _ in cluster.events_with("ConfigurationError")} == {
             (name, f"configuration error: {text}") for name in ("one", "two")
         }
-        # The rejected pool counts as unknown, and "one" is not the pool that b requests.
         await cluster.add_service("b", annotations={"metallb.io/address-pool": "two"})
-        why = "not all pools are in use, because of faults in two (one: not requested)"
-        await until_refused(cluster, "b", f'unknown pool "two"; {why}')
+        why = "not all pools are in use, because of faults in two (two: has no ipv4 addresses)"
+        await until_refused(cluster, "b", f"no available IPs in pool two for ipv4 IPFamily; {why}")
         assert cluster.ips("a") == ["192.0.2.200"], "it keeps what it has"
         await set_pool(cluster, "one", "192.0.2.0/25")
         await until_addresses(cluster, "b", "192.0.2.128")

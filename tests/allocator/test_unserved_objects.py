@@ -78,10 +78,10 @@ async def test_only_the_pods_of_a_load_balancer_wake_the_controller(monkeypatch)
         assert wakeups == []
         await put_pods(cluster, "web", "node-1")
         await cluster.rest()
-        assert list(controller.list_expected_vips()) == [("default/web", "192.0.2.1")]
+        assert list(controller.list_vips_to_announce(with_ready_pods=True)) == [("default/web", "192.0.2.1")]
         await cluster.api.delete(resources.ENDPOINT_SLICES, "web", namespace="default")
         await cluster.rest()
-        assert list(controller.list_expected_vips()) == []
+        assert list(controller.list_vips_to_announce(with_ready_pods=True)) == []
 
 
 @pytest.mark.parametrize("node", ["node-1", "node-2"])

@@ -68,7 +68,7 @@ def test_the_ranges_and_the_count_of_a_pool_come_from_the_allocators_table():
     table = load_table(
         cluster,
         [
-            Reservation(f"default/{name}", (ip_address(ip),), until, State.DELETED)
+            Reservation(f"default/{name}", (ip_address(ip),), until, State.REMEMBERED)
             for name, (ip, until) in stored.items()
         ],
     )

@@ -1,4 +1,4 @@
-"""Explains why a Service does not get an address that another Service or a host has, or had."""
+"""Explains why a Service does not get an address that another Service or a host has."""
 
 from __future__ import annotations
 
@@ -22,8 +22,7 @@ ANOTHER_PORT_THAN_NODE: Final = (
     "a listener's port is free again 20 s after it is closed, that of SSH or etcd after 5 min"
 )
 RESERVE_IN_ROUTER: Final = "request no address, and reserve one in the DHCP server instead"
-REQUEST_OR_WAIT: Final = "request that address, add addresses to its pool, or wait up to ten minutes"
-WAIT_FOR_REPLACEMENT: Final = "wait a few seconds, in which the deleted Service may be created again"
+WAIT_FOR_RELEASE: Final = "wait a few seconds, or request another address"
 
 
 def explain_in_use(refusal: Refusal, request: AddressRequest, table: AllocationTable) -> Explanation:
@@ -48,7 +47,9 @@ def explain_in_use(refusal: Refusal, request: AddressRequest, table: AllocationT
         case Obstacle.HOST_HAS_IT:
             text, hint = describe_host(address, table), ANOTHER_ADDRESS
         case _:
-            text, hint = _describe_reservation(address, request, table)
+            held = takewhile(lambda each: each.state is State.HELD, table.reservations.at(address))
+            names = format_service_names(each.service for each in held)
+            text, hint = f'"{address}" is still in the status of {names}', WAIT_FOR_RELEASE
     return Explanation(RefusalReason.IN_USE, text, hint=hint)
 
 
@@ -58,20 +59,6 @@ def describe_host(address: Address, table: AllocationTable) -> str:
     if isinstance(host, NodeAddress) and host.is_former:
         return f'"{address}" was an address of {host} a few minutes ago, and may return there'
     return f'"{address}" is an address of {host}' if host else ""
-
-
-def _describe_reservation(
-    address: Address, request: AddressRequest, table: AllocationTable
-) -> tuple[str, str]:
-    """Return which reservation keeps the Service from getting the address, and the remedy."""
-    reservations = table.reservations
-    blocking = reservations.find_blocking(address, request.service, is_requested=bool(request.addresses))
-    if blocking and blocking.state is State.DELETED:
-        return f'"{address}" is reserved for {blocking.service}, which was just deleted', WAIT_FOR_REPLACEMENT
-    protected = takewhile(lambda each: each.state.is_protected, reservations.at(address))
-    names = format_service_names(each.service for each in protected)
-    hint = ANOTHER_ADDRESS if request.addresses else REQUEST_OR_WAIT
-    return f'"{address}" is reserved for {names}, which had it a few minutes ago', hint
 
 
 def _advise_moving_holder(why: Explanation, request: AddressRequest, table: AllocationTable) -> Explanation:

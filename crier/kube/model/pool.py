@@ -13,9 +13,11 @@ The `...Wire` structs mirror the needed fields of the API's JSON.  A parser appe
 from __future__ import annotations
 
 import bisect
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_network
+from itertools import islice
 from typing import Final, TypeAlias
 
 import msgspec
@@ -43,7 +45,7 @@ from crier.kube.model.selector import Selector, SelectorWire, any_matches, list_
 from crier.kube.model.wire import NO_LABELS, ConfigMetaWire, ObjectDecoder, SpecObject
 
 MAX_NETWORKS: Final = 65536
-"""Limit for the networks of one pool. A range of addresses can consist of many networks."""
+"""Limit for the networks of all pools together. A range of addresses can consist of many networks."""
 DEFAULT_MAX_LEASES, DEFAULT_MAX_NAMESPACE_LEASES = 32, 10
 """The limits for the DHCP leases of one pool.  The range of a home router has about 100 to 200 addresses."""
 
@@ -166,6 +168,8 @@ class Pool:
     labels: Mapping[str, str] = field(default=NO_LABELS)
     items: tuple[tuple[Network, ...], ...] = ()
     """The networks of the pool, grouped by the entries of `spec.addresses` that contain them."""
+    overlapping: tuple[Network, ...] = ()
+    """The networks of the spec that an older pool has, wholly or in part.  `networks` lacks those parts."""
     since: str = field(default="", compare=False)
     """Time of the last change of its spec (RFC 3339)."""
     suffixes: tuple[Network, ...] = ()
@@ -264,14 +268,19 @@ class PoolIndex:
         at = bisect.bisect_right(self._starts[version], int(network.broadcast_address)) - 1
         return at >= 0 and self._ends[version][at] >= first
 
-    def pool_that_may_allocate(self, address: Address) -> Pool | None:
+    def pool_that_may_allocate(self, address: Address, given_by: str = "") -> Pool | None:
         """Return the pool from which the controller may allocate this address, or None."""
-        pool = self.pool_containing(address)
+        pool = self.pools.get(given_by)
+        if pool is None or not any(address in network for network in pool.overlapping):
+            pool = self.pool_containing(address)
         return None if pool is None or (pool.avoid_buggy_ips and ends_in_0_or_255(address)) else pool
 
-    def pool_that_may_allocate_all(self, addresses: Sequence[Address]) -> Pool | None:
-        """Return the pool from which the controller may allocate all these addresses, or None."""
-        pools = [self.pool_that_may_allocate(address) for address in addresses]
+    def pool_that_may_allocate_all(self, addresses: Sequence[Address], given_by: str = "") -> Pool | None:
+        """Return the pool from which the controller may allocate all these addresses, or None.
+
+        `given_by`: the pool from which a Service has them.  They stay in it although another pool overlaps.
+        """
+        pools = [self.pool_that_may_allocate(address, given_by) for address in addresses]
         if not pools or any(pool is None or pool is not pools[0] for pool in pools):
             return None
         return pools[0]
@@ -281,29 +290,40 @@ def read_pools(objects: Iterable[PoolObject]) -> Parsed[Pool]:
     """Return what can be used of the IPAddressPools, sorted by name, and all errors.
 
     An invalid entry of `spec.addresses` is left out, and so is a pool without valid entries. If several pools
-    have an address, it belongs to the pool that has not changed for the longest time.
+    have a free address, it belongs to the pool that has not changed for the longest time.  These pools also
+    come first for `MAX_NETWORKS`.
     """
     problems: list[Problem] = []
     pools: dict[str, Pool] = {}
-    claimed = ClaimedAddresses()
+    claimed, room = ClaimedAddresses(), MAX_NETWORKS
     for source in sorted(objects, key=oldest_spec_first):
-        pool = parse_object(source, _parse_pool, problems)
-        networks = _claim(claimed, pool.name, pool.networks, problems)
-        pool = replace(pool, networks=networks, suffixes=_claim(claimed, pool.name, pool.suffixes, problems))
-        if pool.networks or pool.is_dynamic:
+        pool = parse_object(source, partial(_parse_pool, room=room), problems)
+        pool = _claim(claimed, pool, room, problems)
+        room -= min(room, max(sum(map(len, pool.items)), len(pool.networks) + len(pool.suffixes)))
+        if pool.networks or pool.overlapping or pool.is_dynamic:
             pools[pool.name] = pool
     return Parsed(tuple(pools[name] for name in sorted(pools)), tuple(problems))
 
 
-def _claim(
-    claimed: ClaimedAddresses, pool: str, networks: Iterable[Network], problems: list[Problem]
-) -> tuple[Network, ...]:
-    """Return the parts of a pool's networks that no older pool has.  Each overlap is an error."""
-    return tuple(part for network in networks for part in claimed.add(network, pool, problems))
+def _claim(claimed: ClaimedAddresses, pool: Pool, room: int, problems: list[Problem]) -> Pool:
+    """Return the pool without the addresses that an older pool has.  Each overlap is an error."""
+    overlapping: list[Network] = []
+
+    def list_free_parts(networks: Iterable[Network]) -> Iterator[Network]:
+        for network in networks:
+            errors_before, parts = len(problems), claimed.add(network, pool.name, problems)
+            if len(problems) > errors_before:
+                overlapping.append(network)
+            yield from parts
+
+    # One overlap can split a network into a hundred parts.
+    networks = tuple(islice(list_free_parts(pool.networks), room))
+    suffixes = tuple(islice(list_free_parts(pool.suffixes), room - len(networks)))
+    return replace(pool, networks=networks, suffixes=suffixes, overlapping=tuple(overlapping))
 
 
-def _parse_addresses(entries: Sequence[str], problems: list[str]) -> list[tuple[Network, ...]]:
-    """Return the networks of each valid entry of `spec.addresses`, except that for DHCP."""
+def _parse_addresses(entries: Sequence[str], problems: list[str], room: int) -> list[tuple[Network, ...]]:
+    """Return the networks of each valid entry of `spec.addresses`, except that for DHCP; at most `room`."""
     items: list[tuple[Network, ...]] = []
     total = 0
     if not entries:
@@ -317,16 +337,19 @@ def _parse_addresses(entries: Sequence[str], problems: list[str]) -> list[tuple[
             problems.append(f"spec.addresses[{index}]: {problem}")
             continue
         total += len(networks)
-        if total > MAX_NETWORKS:
-            problems.append(f"spec.addresses: more than {MAX_NETWORKS} networks")
+        if total > room:
+            problems.append(
+                f"spec.addresses[{index}]: all pools together have more than {MAX_NETWORKS} networks: "
+                "write ADDRESS/BITS instead of ranges, each of which can be hundreds of networks"
+            )
             break
         items.append(networks)
     return items
 
 
-def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
+def _parse_pool(source: PoolObject, problems: list[str], room: int) -> Pool:
     spec, annotations = source.spec, source.annotations
-    items = _parse_addresses(spec.addresses or (), problems)
+    items = _parse_addresses(spec.addresses or (), problems, room)
     explicit_networks: list[Network] = []
     suffixes: list[Network] = []
     for networks in items:

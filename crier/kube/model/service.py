@@ -219,6 +219,11 @@ class Service(Namespaced):
         return self.external_traffic_policy == "Local"
 
     @property
+    def allocated_from(self) -> str:
+        """The pool that has given the Service its addresses; "" if its annotation does not say."""
+        return self.annotations.get(known_annotations.ALLOCATED_FROM, "")
+
+    @property
     def placed_on(self) -> str:
         """The node that the annotation `crier.dev/node` names, or named until its removal; "" if unknown."""
         return self.annotations.get(known_annotations.NODE_ANNOTATION) or self.removed_node

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from crier.election.own_addresses import find_status_addresses_in_pools
-from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.pool import PoolIndex
 from crier.kube.model.service import Service
 
@@ -57,4 +56,4 @@ class OverwrittenStatuses:
 
 def _is_released(service: Service) -> bool:
     """Return whether the controller took the Service's addresses away.  It removes the annotation, too."""
-    return not service.ingress_ips and not service.annotations.get(ALLOCATED_FROM)
+    return not service.ingress_ips and not service.allocated_from

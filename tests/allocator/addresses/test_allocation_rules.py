@@ -7,9 +7,8 @@ these addresses in its status, which `cluster.ips(name)` reads.  `annotate` requ
 `set_faulty_pools` marks pools as invalid until the next `set_pools`.
 
 If a pool is removed, its Services keep their addresses for `GRACE_PERIOD`.  A lost address stays
-*reserved* for `RESERVATION_DURATION` (600 s): protected if its pool was removed (stored in `ANNOTATION`),
-and otherwise only while other addresses are free (stored in a Lease).  Another Service gets it only after it
-has left the old status.
+*reserved* for `RESERVATION_DURATION` (600 s): in `ANNOTATION` if its pool was removed, and otherwise in a
+Lease.  Another Service gets it only as the last of its pool, and after it has left the old status.
 """
 
 from __future__ import annotations
@@ -73,16 +72,6 @@ def after_pool_removal() -> SimulatedCluster:
 
 
 # ------------------------------------------------------------------------------------------ removed pools
-
-
-@pytest.mark.parametrize("how", ["deleted", "no load balancer"])
-def test_a_reserved_address_is_free_when_its_service_needs_none(how: str) -> None:
-    # The invalid request leaves Service a without any address, while MAIN_0 stays reserved for it.
-    cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).annotate("a", ips="nonsense")
-    cluster.wait(GRACE_PERIOD).put(service("b")).set_pools(pool("main", f"{MAIN_0}/32")).settle()
-    assert cluster.ips("a") == cluster.ips("b") == ()
-    remove_load_balancer(cluster, "a", how)
-    assert cluster.wait(GRACE_PERIOD if how == "deleted" else 0).ips("b") == (MAIN_0,)
 
 
 def test_an_address_that_the_pool_now_avoids_is_replaced_at_once() -> None:
@@ -153,12 +142,9 @@ def test_a_former_address_of_another_family_does_not_return() -> None:
     assert [write.addresses for write in cluster.set_pools(DUAL, OTHER).reconcile().writes] == [(IPV6_0,)]
 
 
-def test_a_waiting_service_gets_an_address_when_the_reservation_for_another_service_ends() -> None:
+def test_a_waiting_service_gets_the_only_address_although_it_is_reserved_for_another_service() -> None:
     cluster = after_pool_removal().annotate("a", pool="other").put(service("b")).annotate("b", pool="main")
-    assert (
-        cluster.set_pools(pool("main", f"{MAIN_0}/32"), OTHER).wait(RESERVATION_DURATION - 1).ips("b") == ()
-    )
-    assert cluster.wait(1).ips("b") == (MAIN_0,)
+    assert cluster.set_pools(pool("main", f"{MAIN_0}/32"), OTHER).settle().ips("b") == (MAIN_0,)
 
 
 def test_a_new_service_of_the_same_name_gets_no_grace_period() -> None:
@@ -203,7 +189,7 @@ def test_a_restart_does_not_prolong_a_protection(
     annotations = {ANNOTATION: format_former(addresses, until)} if source == "annotation" else {}
     if source == "lease":
         cluster.allocator.restore_reservations(
-            [Reservation("default/a", addresses, until, State.DELETED)], cluster.now
+            [Reservation("default/a", addresses, until, State.REMEMBERED)], cluster.now
         )
     cluster.put(service("a", "v4", OTHER_0, annotations=annotations))
     (restored,) = cluster.set_pools(OTHER).settle().allocator.table.reservations
@@ -573,7 +559,7 @@ def test_the_table_finds_the_same_address_as_a_search_through_the_whole_pool(see
         best = [
             each
             for each in possible
-            if each not in reserved or (each in held and not table.is_blocked(each, "new"))
+            if each not in reserved or (each in held and not table.is_meant_for_other(each, "new"))
         ]
         lowest = table.find_best_address("main", 4, "new", used, key)
         assert lowest in (best[:1] or possible) if possible else lowest is None

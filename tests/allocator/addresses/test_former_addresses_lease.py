@@ -54,7 +54,7 @@ def find_stored(leases: Mirror[MetaWire]) -> str:
 
 def test_the_newest_reservations_are_stored() -> None:
     oldest_first = [
-        Reservation(f"n/s{n}", (ip_address("192.0.2.1"),), 1e9 + n, State.DELETED) for n in range(2000)
+        Reservation(f"n/s{n}", (ip_address("192.0.2.1"),), 1e9 + n, State.REMEMBERED) for n in range(2000)
     ]
     assert list(decode(encode(oldest_first))) == oldest_first[::-1][:MAX_STORED]
 

@@ -8,7 +8,7 @@ the controller by one that has only what is stored.
 import pytest
 
 from allocator.addresses.former import ANNOTATION, format_former, parse_former
-from allocator.addresses.reservations import GRACE_PERIOD, RESERVATION_DURATION
+from allocator.addresses.reservations import GRACE_PERIOD
 from crier.kube.model.annotations import REQUESTED_POOL
 from crier.kube.model.service import ServicePort
 from tests.allocator.addresses.small_pools import HOURS, SHARED, hosts, lan, restart
@@ -74,7 +74,7 @@ def test_a_service_whose_labels_change_back_does_not_return():
 
 
 @pytest.mark.parametrize("shares", [False, True])
-def test_a_service_waits_for_a_reserved_address_of_its_pool_rather_than_get_another_pool(shares):
+def test_a_service_gets_a_reserved_address_of_its_pool_at_once_rather_than_another_pool(shares):
     def own(*namespaces):
         return lan(11, 11, "own", serviceAllocation={"priority": 1, "namespaces": namespaces})
 
@@ -82,9 +82,25 @@ def test_a_service_waits_for_a_reserved_address_of_its_pool_rather_than_get_anot
     dns = service("dns", annotations=SHARED, ports=(ServicePort("UDP", 53),))
     cluster = simulate([lan(1, 9), own("old", "default")], first, *[dns] * shares).settle()
     cluster.set_pools(lan(1, 9), own("default")).settle().put(service("db", annotations=SHARED))
-    assert not cluster.wait(RESERVATION_DURATION - 1).ips("db")
-    assert cluster.events[-1].why == '"192.0.2.11" is reserved for old/first, which had it a few minutes ago'
-    assert hosts(cluster.wait(1))["db"] == 11
+    assert hosts(cluster.settle())["db"] == 11
+
+
+def test_a_pool_of_one_address_is_handed_over_at_once_and_back(maybe_restart):
+    def edge(namespace):
+        return lan(1, 1, "edge", autoAssign=False, serviceAllocation={"namespaces": [namespace]})
+
+    named = {"metallb.io/address-pool": "edge"}
+    both = service("nginx/old", annotations=named), service("traefik/new", annotations=named)
+    cluster = simulate([edge("nginx")], *both).settle()
+    assert hosts(maybe_restart(cluster.set_pools(edge("traefik"))).settle()) == {"new": 1}
+    assert hosts(maybe_restart(cluster.set_pools(edge("nginx"))).settle()) == {"old": 1}
+
+
+def test_a_revert_restores_only_the_addresses_that_are_still_free():
+    cluster = simulate([lan(1, 2), lan(11, 19, "spare")], service("old/a"), service("old/b")).settle()
+    cluster.set_pools(lan(1, 2, serviceAllocation={"namespaces": ["default"]}), lan(11, 19, "spare"))
+    assert hosts(cluster.settle().put(service("new")).settle()) == {"a": 11, "b": 12, "new": 1}
+    assert hosts(cluster.set_pools(lan(1, 2), lan(11, 19, "spare")).settle()) == {"a": 11, "b": 2, "new": 1}
 
 
 @pytest.mark.parametrize("request_", ["", "nonsense"])

@@ -346,7 +346,7 @@ def test_an_event_blames_faulty_pools_only_until_a_pool_has_been_valid() -> None
     cluster = SimulatedCluster().put(service("s", "v6", annotations={"metallb.io/address-pool": "small"}))
     for valid, message in (
         ((), "no pool can be used, because of faults in small"),
-        (pools(SMALL), "add addresses to the pool"),  # the valid part of the pool
+        (pools(SMALL), "no available IPs in pool small"),  # its valid part is in use
         ((), "no pool is configured"),
     ):
         run_at_once(cluster.allocator.use_pools_in_steps(valid, ["small"], cluster.now))

@@ -14,7 +14,11 @@ import pytest
 
 from allocator.addresses.assignment import Assignment, SharingKey
 from allocator.addresses.explain.explanation import RefusalReason
-from allocator.addresses.explain.in_use import ANOTHER_ADDRESS, ANOTHER_PORT, ANOTHER_PORT_THAN_NODE
+from allocator.addresses.explain.in_use import (
+    ANOTHER_PORT,
+    ANOTHER_PORT_THAN_NODE,
+    WAIT_FOR_RELEASE,
+)
 from allocator.addresses.explain.refusals import BUGGY_ADDRESS, ONE_POOL
 from allocator.addresses.reservations import Reservation, State
 from allocator.addresses.table import AllocationTable
@@ -33,7 +37,7 @@ HTTP = ServicePort("TCP", 80)
     [
         ("192.0.2.7", "", RefusalReason.IN_USE.value),
         ("192.0.2.7", "k", ANOTHER_PORT),
-        ("192.0.2.8", "", ANOTHER_ADDRESS),
+        ("192.0.2.8", "", WAIT_FOR_RELEASE),
         ("192.0.2.9,2001:db8::1", "", ONE_POOL),  # they are in two pools
         ("192.0.2.255", "", BUGGY_ADDRESS),
         ("198.51.100.1", "", RefusalReason.NOT_ALLOWED.value),  # in no pool

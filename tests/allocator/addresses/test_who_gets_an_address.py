@@ -167,19 +167,13 @@ WAITING = {
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("returns", [False, True])
 @pytest.mark.parametrize("fields", WAITING.values(), ids=WAITING)
-def test_a_waiting_service_gets_the_address_of_a_deleted_one_after_the_grace_period(
-    fields, returns, restarts
-):
+def test_a_waiting_service_gets_the_address_of_a_deleted_one_at_once(fields, restarts):
     web = service("web", annotations=SHARED)
     dns = service("dns", annotations=SHARED, ports=(ServicePort("UDP", 53),))
     cluster = simulate([lan(1, 1)], web, *[dns] * ("annotations" in fields)).settle()
-    cluster.put(service("waits", **fields)).settle().delete("web").wait(1)
-    (restart(cluster) if restarts else cluster).wait(GRACE - 2)
-    assert "waits" not in hosts(cluster)
-    cluster.put(*[web] * returns).wait(1)
-    assert hosts(cluster).keys() - {"dns"} == {"web" if returns else "waits"}
+    cluster.put(service("waits", **fields)).settle().delete("web")
+    assert hosts((restart(cluster) if restarts else cluster).settle()).keys() - {"dns"} == {"waits"}
 
 
 @pytest.mark.parametrize("restarts", [False, True])

@@ -10,14 +10,17 @@ import itertools
 import json
 import random
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from allocator.addresses.reservations import GRACE_PERIOD, RESERVATION_DURATION
+from allocator.steps import run_at_once
 from crier.kube.client import Api
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.model.addresses import parse_address
+from crier.kube.model.pool import read_pools
 from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES
 from crier.kube.transport import Transport
 from lab.comparison import metallb
@@ -31,13 +34,12 @@ from tests.tools.waiting import eventually, until
 SEEDS = range(20)
 STEPS, POOL = 50, "metallb.io/address-pool"
 REVERT = "Reverting an edit of the pools restores the addresses"
-RESERVED = "Another Service waits that long"
 ORDER = "Requests are served"
 
 
 def test_the_manual_lists_each_allowed_difference():
     text = (Path(__file__).parents[3] / "docs/reference/metallb-differences.md").read_text()
-    assert all(words in text for words in (REVERT, RESERVED, ORDER))
+    assert all(words in text for words in (REVERT, ORDER))
 
 
 class Both:
@@ -59,6 +61,15 @@ class Both:
         self.apply_pool("markers", {"addresses": [f"{address}/32"], "autoAssign": False})
         await until(lambda: self.cluster.ips(marker))
         await self.cluster.api.delete(SERVICES, marker, namespace="default")
+
+    def overlap(self, name):
+        """Give Crier a copy of a pool, until the next edit.  MetalLB's webhook would refuse that."""
+        copy = replace(pool("copy", *self.specs[name]["addresses"]), since="~later")
+        pools, problems = read_pools([*self.crier.objects.values(), copy])
+        run_at_once(
+            self.crier.allocator.use_pools_in_steps(pools, [each.name for each in problems], self.crier.now)
+        )
+        self.crier.set_namespaces(self.crier.namespaces)
 
     async def add_refused_service(self, address):
         """Return its name when MetalLB has refused it, and so has handled all earlier changes of Services."""
@@ -161,7 +172,7 @@ class History:
 
     def draw_range(self):
         block = next(self.blocks)
-        return [f"10.7.{block}.1-10.7.{block}.{self.rng.randint(1, 4)}"]
+        return [f"10.7.{block}.1-10.7.{block}.{self.rng.choice((1, 1, 2, 2, 3, 4))}"]
 
     def draw_name(self):
         return self.rng.choice(["", "", "", "", "general", "first", "manual", "privat"])
@@ -182,6 +193,7 @@ class History:
             ["recreate"] * 3
             + ["annotate"] * 2
             + ["delete", "range", "range", "former range", "former range", "auto", "auto"]
+            + ["handover", "handover", "overlap"]
         )
         match step := rng.choice(steps) if key in both.crier.services else "create":
             case "create":
@@ -197,17 +209,29 @@ class History:
             case "auto":
                 name = rng.choice(["first", "second"])
                 await both.put_pool(name, autoAssign=not both.specs[name]["autoAssign"])
+            case "handover":
+                name = rng.choice(["first", "second"])
+                self.note_evictions(name)
+                allocation = {"namespaces": rng.sample(NAMESPACES, rng.randint(1, 2))}
+                await both.put_pool(
+                    name, serviceAllocation=both.specs[name]["serviceAllocation"] | allocation
+                )
+            case "overlap":
+                both.overlap(name)
             case _:
                 is_former = step == "former range" and self.left_ranges
                 addresses = self.left_ranges.pop() if is_former else self.draw_range()
                 self.left_ranges.append(both.specs[name]["addresses"])
-                held = both.read_crier().items()
-                self.evictions += [
-                    (*each, name, both.crier.now) for each in held if both.pool_of(each[1]) == name
-                ]
+                self.note_evictions(name)
                 await both.put_pool(name, addresses=addresses)
         await both.settle()
         return f"{step} {key} {name}"
+
+    def note_evictions(self, name):
+        held = self.both.read_crier().items()
+        self.evictions += [
+            (*each, name, self.both.crier.now) for each in held if self.both.pool_of(each[1]) == name
+        ]
 
     def explain(self, key, before, of_crier, of_metallb):
         """Return the listed difference by which a Service has another pool than with MetalLB, or ""."""
@@ -215,13 +239,6 @@ class History:
         recent = [each[:3] for each in self.evictions if each[3] >= since]
         if (key, of_crier[key], pool_of(of_crier[key])) in recent and of_crier[key] != before.get(key):
             return REVERT
-        reserved_in = {
-            pool_of(address)
-            for other, address, _ in recent
-            if other != key and address not in of_crier.values()
-        }
-        if not of_crier[key] and pool_of(of_metallb[key]) in reserved_in:
-            return RESERVED
         # Another Service has got an address of the pool that this one has with the other controller.
         for mine, theirs in ((of_crier, of_metallb), (of_metallb, of_crier)):
             rivals = (each for each in mine if each != key and pool_of(mine[each]) != pool_of(theirs[each]))
@@ -259,6 +276,8 @@ async def test_each_service_is_in_the_same_pool_as_with_metallb(kube, writer, me
                         assert all(reasons.values()), json.dumps(
                             [steps, both.specs, before, of_crier, of_metallb]
                         )
+                # Only the order may decide who gets a pool's last address.
+                assert all(of_crier[key] or why == ORDER for key, why in reasons.items())
                 counts.update([*reasons.values(), *["same"] * (len(of_crier) - len(reasons))])
                 for key in reasons:
                     if not of_crier[key]:  # MetalLB would serve it again

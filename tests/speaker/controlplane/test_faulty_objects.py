@@ -141,14 +141,14 @@ class Speaker:
         self.config = ActiveConfig()
         self.bgp = ActiveBgpConfig()
 
-    def decide(self, store: Store, services: Iterable[Any]) -> dict[str, Any]:
+    def decide(self, store: Store, services: Iterable[Any], announced: Iterable[Any] = ()) -> dict[str, Any]:
         """Return the nodes that may announce each Service in layer 2, each peer's routes, and the peers."""
         errors = [
             Mistake(f"{name}: {text}", kind, name)
             for (kind, name), text in store.errors.items()
             if kind in ("IPAddressPool", "L2Advertisement")
         ]
-        self.config.update(store.of("IPAddressPool"), store.of("L2Advertisement"), errors, ())
+        self.config.update(store.of("IPAddressPool"), store.of("L2Advertisement"), errors, announced)
         assert self.config.in_use is not None
         secrets = {
             "spine": Secret(namespace=SPACE, name="spine", type=BASIC_AUTH, data={"password": b"x"}),
@@ -269,7 +269,7 @@ def test_a_running_speaker_goes_on_with_the_previous_version(kind: str, name: st
     for spec in [spec for wrong, spec in MISTAKES if wrong == kind]:
         original = store.objects[kind, name]
         store.put(kind, name, spec, since="2026-02-01T00:00:00Z")
-        found = speaker.decide(store, services)
+        found = speaker.decide(store, services, announced=services)
         if name in speaker.problems():  # a spec that only conflicts with the original is valid in its place
             assert found == wanted, spec
             mistakes += 1

@@ -439,3 +439,29 @@ def test_checking_many_selectors_takes_linear_time() -> None:
     wires = [SelectorWire(match_labels={"n": str(number)}) for number in range(10_000)]
     assert len(parse_selectors(wires, "s", problems)) == 10_000
     assert problems == []
+
+
+def test_the_limit_for_networks_holds_for_all_pools_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("crier.kube.model.pool.MAX_NETWORKS", 300)
+    ranges = (f"2001:db8:{number}::1-2001:db8:{number}:0:ffff:ffff:ffff:fffe" for number in range(1, 5))
+    pools, problems = read_pools(pool_object(f"p{number}", text) for number, text in enumerate(ranges))
+    assert [(pool.name, len(pool.networks)) for pool in pools] == [("p0", 126), ("p1", 126)]
+    assert [each.name for each in problems if "together have more than 300" in each.text] == ["p2", "p3"]
+
+
+def test_the_parts_that_an_overlap_leaves_count_for_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("crier.kube.model.pool.MAX_NETWORKS", 300)
+    singles = pool_object("a", *(f"2001:db8:{number}::1/128" for number in range(1, 50)))
+    pools, _ = read_pools([singles, pool_object("b", "2001:db8::/32")])
+    assert sum(len(pool.networks) for pool in pools) == 300
+
+
+def test_an_address_stays_in_the_pool_that_has_given_it_although_another_overlaps() -> None:
+    index = PoolIndex(read_pools([pool_object("a", "192.0.2.0/24"), pool_object("b", "192.0.2.8/29")]).valid)
+
+    def find(address: str, given_by: str) -> str | None:
+        pool = index.pool_that_may_allocate_all([ip_address(address)], given_by)
+        return pool and pool.name
+
+    assert [find("192.0.2.9", given_by) for given_by in ("", "a", "b", "gone")] == ["a", "a", "b", "a"]
+    assert find("192.0.2.1", "b") == "a", "the annotation alone proves nothing"
