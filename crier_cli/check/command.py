@@ -1,8 +1,8 @@
 """`crier check FILE...`: finds mistakes in manifests before they are applied, without a cluster.
 
-This module reads the files, directories or standard input, passes them to a `Checker`, and prints each
-finding with its file and line.  With --cluster, it says what the files would change in the cluster
-(`preview.py`), or without files what a migration from MetalLB would (`preflight/`).
+This module passes the files (`files.py`) to a `Checker`, and prints each finding with its file and line.
+With --cluster, it says what the files would change in the cluster (`preview.py`), or without files
+what a migration from MetalLB would (`preflight/`).
 """
 
 from __future__ import annotations
@@ -11,12 +11,10 @@ import argparse
 import gc
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
-from typing import BinaryIO, TypeAlias
 
 from allocator.addresses.former_lease import read_reservations
 from crier.inspect.reader import ReadOptions
@@ -25,7 +23,7 @@ from crier.kube.errors import Forbidden, NotFound
 from crier.kube.resources import L2_ADVERTISEMENTS
 from crier.ops.text import escape_and_cut
 from crier_cli.check.checker import Checker
-from crier_cli.check.documents import MAX_BYTES, count_bytes
+from crier_cli.check.files import Input, read_input
 from crier_cli.check.helm_releases import OF_HELM
 from crier_cli.check.interfaces import NodeInterfaces
 from crier_cli.check.manifests import Finding
@@ -44,41 +42,6 @@ from crier_cli.common.login import read_context_namespace
 from crier_cli.common.output import Output
 from crier_cli.common.parsers import make_parser
 from crier_cli.common.streams import MAX_TEXT
-
-Files: TypeAlias = list[tuple[str, bytes]]
-
-
-def _find_files(path: Path) -> Iterator[Path]:
-    """Yield a file, or the manifests below a directory.  Raises OSError."""
-    if not path.is_dir():
-        yield path
-        return
-    for each in sorted(path.iterdir()):
-        is_manifest = each.suffix.lower() in (".yaml", ".yml", ".json") and each.is_file()
-        if not each.name.startswith(".") and (is_manifest or (each.is_dir() and not each.is_symlink())):
-            yield from _find_files(each)
-
-
-def _open_all(names: list[str]) -> Iterator[tuple[str, BinaryIO]]:
-    """Yield the name and the stream of the named files, directories and standard input.  Raises OSError."""
-    seen: set[Path] = set()
-    for name in dict.fromkeys(names):
-        if name == "-" and sys.stdin:
-            yield "-", sys.stdin.buffer
-        for file in () if name == "-" else _find_files(Path(name)):
-            if file.resolve() not in seen:
-                seen.add(file.resolve())
-                with file.open("rb") as stream:
-                    yield str(file), stream
-
-
-def _read_all(names: list[str]) -> Iterator[tuple[str, bytes]]:
-    """Yield each file's name and content, up to the first that exceeds the limit.  Raises OSError."""
-    left = MAX_BYTES
-    for name, stream in _open_all(names):
-        yield name, (data := stream.read(left + 1))  # one more shows that it is too large
-        if (left := left - count_bytes(data)) < 0:
-            return
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +66,7 @@ def main(argv: list[str]) -> int:
     if not options.cluster and has_connection_flags(options):
         flags.error("--kubeconfig, --context and the like have no effect without --cluster")
     try:
-        files = list(_read_all(options.files))
+        files = read_input(options.files)
     except OSError as error:
         flags.error(f"cannot read {error.filename or '-'}: {error.strerror}")
     gc.disable()  # the garbage collector would scan the objects again and again, and free nothing
@@ -115,10 +78,11 @@ def main(argv: list[str]) -> int:
         gc.enable()
 
 
-def _parse(options: argparse.Namespace, files: Files, lb_class: str, default_namespace: str = "") -> Checker:
+def _parse(options: argparse.Namespace, files: Input, lb_class: str, default_namespace: str = "") -> Checker:
     checker = Checker(options.namespace, lb_class, default_namespace)
-    for name, data in files:
+    for name, data in files.files:
         checker.read(name, data)
+    checker.manifests.skipped_files = files.skipped
     # In a pipe, the shell hides that the first command has failed.  `seen` counts all Kubernetes objects.
     if options.files and not checker.seen and not checker.manifests.findings:
         fix = "check the path, or the command that prints the manifests"
@@ -134,7 +98,7 @@ def _print_findings(out: Output, findings: Iterable[Finding]) -> None:
         out.write(f"{heading}\n  -> {escape_and_cut(each.fix)}\n")
 
 
-def _check_files(options: argparse.Namespace, files: Files) -> int:
+def _check_files(options: argparse.Namespace, files: Input) -> int:
     checker = _parse(options, files, options.lb_class or "")
     if not options.given_namespace and (first := find_other_namespace(checker.manifests, options.namespace)):
         options.namespace = other = first.decoded.namespace
@@ -155,7 +119,7 @@ def _check_files(options: argparse.Namespace, files: Files) -> int:
     return Exit.WRONG if counts["error"] else Exit.OK
 
 
-async def _check_cluster(files: Files, command: Command) -> Exit:
+async def _check_cluster(files: Input, command: Command) -> Exit:
     options, snapshot = command.options, await read_snapshot(command.api, command.namespace)
     if not options.files and not snapshot.runs_crier:
         return show_preflight(command, snapshot)
@@ -172,7 +136,7 @@ async def _check_cluster(files: Files, command: Command) -> Exit:
     if not named:
         report_ambiguous_namespaces(checker.manifests, snapshot)
     snapshot = await _add_files_of_crier(command, snapshot, checker)
-    if files:
+    if options.files:
         snapshot = replace(
             snapshot, inventory=await read_inventory(command.api, OF_HELM, with_instances=False)
         )

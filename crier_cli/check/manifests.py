@@ -64,6 +64,8 @@ class Manifests:
         """The objects that create pods, such as Deployments."""
         self.in_order: list[Source] = []
         """All objects of any kind, in the order in which they would be applied."""
+        self.skipped_files: list[str] = []
+        """The manifests in the named directories that were not read (`files.py`)."""
         self.is_rendered = False
         """True if the input has the comments that `helm template` writes."""
         self.incomplete_kinds: set[str] = set()

@@ -9,7 +9,7 @@ The input does not say which tool will apply it, so each possible one is tried, 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from allocator.addresses.reconcile import Allocator
@@ -19,6 +19,7 @@ from crier.inspect.cluster import ClusterState
 from crier.kube import resources as api
 from crier.kube.model.errors import Problem
 from crier.kube.model.pool import Pool, read_pools
+from crier.ops.text import short_list
 from crier.policy.last_valid import LastValid
 from crier_cli.check.apply import HELM, KUBECTL
 from crier_cli.check.checker import Checker
@@ -39,6 +40,7 @@ from crier_cli.check.overlay import (
 from crier_cli.check.preflight.forecast import Allocation, Forecast, ServiceChange
 from crier_cli.check.preflight.inventory import Member
 from crier_cli.check.preflight.snapshot import Snapshot
+from crier_cli.check.pruning import list_hooks, list_prunable
 from crier_cli.common.allocation import configure
 
 
@@ -96,8 +98,21 @@ def compute_preview(
         results,
         key=lambda each: (each.is_harmful, bool(each.not_judged), len(each.changes), len(each.deletions)),
     )
-    not_judged = dict.fromkeys((*worst.not_judged, *list_unknown_objects(checker.manifests), *doubts))
+    doubts += _list_doubts(live, checker.manifests, targets, lb_class)
+    not_judged = dict.fromkeys((*worst.not_judged, *doubts))
     return replace(worst, findings=tuple(checker.list_errors()), not_judged=tuple(not_judged))
+
+
+def _list_doubts(
+    live: Snapshot, manifests: Manifests, targets: Iterable[Target], lb_class: str
+) -> Iterator[str]:
+    """Yield the reasons why the tool may do more, or something else, than to apply the targets."""
+    yield from list_unknown_objects(manifests)
+    yield from list_hooks(manifests)
+    if manifests.skipped_files:
+        yield f"{short_list(manifests.skipped_files)}, hidden or behind a link; name what your tool applies"
+    if manifests.in_order:
+        yield from list_prunable(live, targets, lb_class, is_chart=manifests.is_rendered)
 
 
 def _judge(

@@ -60,7 +60,8 @@ def describe(cluster):
 def preview(cluster, *manifests, live=(), hosts=None, subnets=None, lb_class="", namespace="default", **helm):
     """`hosts` has the names of each node's interfaces, and `subnets` the annotation of its Lease.
 
-    `helm` are the fields of the `Inventory` of Helm's objects.  A manifest may also be a text.
+    `helm` are the fields of the `Inventory` of Helm's objects, or `skipped_files`.  A manifest may also be
+    a text.
     """
     documents = {}
     for each in (*describe(cluster), manifest("L2Advertisement", "all", {}), *live):
@@ -84,6 +85,7 @@ def preview(cluster, *manifests, live=(), hosts=None, subnets=None, lb_class="",
         for host, names in (hosts or {}).items()
     }
     checker = Checker(SYSTEM, lb_class, namespace)
+    checker.manifests.skipped_files = helm.pop("skipped_files", [])
     texts = (each if isinstance(each, str) else json.dumps(each) for each in manifests)
     checker.read("-", "".join(f"---\n{text}\n" for text in texts).encode())
     stored = [each for each in cluster.allocator.table.reservations if not each.is_involuntary]

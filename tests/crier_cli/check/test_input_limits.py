@@ -2,7 +2,7 @@
 
 import pytest
 
-from crier_cli.check import command, documents
+from crier_cli.check import command, documents, files
 
 
 @pytest.mark.parametrize(
@@ -15,7 +15,7 @@ from crier_cli.check import command, documents
     ids=["bytes", "files", "values"],
 )
 def test_the_file_that_exceeds_a_limit_is_the_only_error(tmp_path, monkeypatch, capsys, text, last, cause):
-    for module in (command, documents):
+    for module in (files, documents):
         monkeypatch.setattr(module, "MAX_BYTES", 10_000)
     monkeypatch.setattr(documents, "MAX_VALUES", 1000)
     for number in range(30):
@@ -28,7 +28,7 @@ def test_the_file_that_exceeds_a_limit_is_the_only_error(tmp_path, monkeypatch, 
 
 
 def test_no_file_is_read_beyond_the_limit(tmp_path, monkeypatch):
-    monkeypatch.setattr(command, "MAX_BYTES", 10_000)
+    monkeypatch.setattr(files, "MAX_BYTES", 10_000)
     for number in range(5):
         (tmp_path / f"{number}.yaml").write_text("#" * 6000)
-    assert [len(data) for _, data in command._read_all([str(tmp_path)])] == [6000, 4001]
+    assert [len(data) for _, data in files.read_input([str(tmp_path)]).files] == [6000, 4001]
