@@ -69,15 +69,17 @@ PERMISSIONS: Final = (
     *(
         Permission("list", source.resource, "every subcommand", in_own_namespace=source.in_own_namespace)
         for source in SOURCES
+        if source.resource is not resources.BGP_PEERS  # there is a copy without passwords
     ),
     Permission("list", resources.NETWORK_POLICIES, "doctor"),
     *(Permission("list", kind, "doctor") for kind in WEBHOOK_KINDS),
     Permission("list", resources.PODS, _ASKING, in_own_namespace=True),
-    Permission("get", resources.PODS, _ASKING, in_own_namespace=True, subresource="proxy"),
+    Permission("get", resources.PODS, "--via proxy", in_own_namespace=True, subresource="proxy"),
     Permission(
         "create", resources.SERVICE_ACCOUNTS, _ASKING, in_own_namespace=True, subresource="token", name=VIEWER
     ),
     Permission("get", resources.PODS, "support-bundle", in_own_namespace=True, subresource="log"),
+    Permission("list", resources.BGP_PEERS, "support-bundle", in_own_namespace=True),
     Permission("patch", resources.NODES, "drain, undrain"),
     Permission("patch", resources.SERVICES, "rebalance", subresource="status"),
 )
@@ -127,7 +129,7 @@ async def show(command: Command) -> Exit:
     """Read the cluster, run all checks, print the results, and return the exit status."""
     # `host` also fetches the nodes' settings.  `recheck_lan` lets speakers send new ARP or NDP requests for
     # the Services' addresses.
-    options = ReadOptions(host=True, recheck_lan=True, asks_everybody=command.lists_everything)
+    options = ReadOptions(host=True, recheck_lan=True)
     cluster, report = await examine(command, options)
     command.print_result("Doctor", report, print_checks)
     if report.counts["fail"]:

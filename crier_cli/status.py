@@ -44,7 +44,7 @@ async def show(command: Command) -> Exit:
     command.print_result("Status", summary, partial(render, everything=command.options.all))
     if not summary.healthy:
         return Exit.WRONG
-    # `PARTIAL`: no error was found, but a speaker did not respond or a resource could not be read.
+    # `PARTIAL`: no error was found, but something was not read.
     return Exit.PARTIAL if has_missing_data(cluster) else Exit.OK
 
 
@@ -70,9 +70,9 @@ def _render_problems(command: Command, summary: Overview, *, everything: bool) -
     if problems := [each for each in shown if each.severity != "info"]:
         _render_findings(command, "Problems", problems)
     else:
-        command.say(
-            f"No problems found. {summary.untested_warning or '`crier why SERVICE` also tests connections.'}"
-        )
+        scope = " on the speakers that were asked" if summary.unasked_note else ""
+        advice = summary.untested_warning or "`crier why SERVICE` also tests connections."
+        command.say(f"No problems found{scope}. {advice}")
         command.say()
     if hints := [each for each in shown if each.severity == "info"]:
         _render_findings(command, "Hints", hints)

@@ -1,12 +1,14 @@
 """Writes the status of the IPAddressPools and the controller's ConfigurationState.
 
 A pool's status has the *counters* of its assigned and available addresses.  The ConfigurationState, one of
-MetalLB's kinds, says whether the pools are valid.  Each *finding*, an error or a warning about a
-configuration object, becomes an Event on that object.  Only the leading controller runs this.
+MetalLB's kinds, says whether the pools are valid, and has the BGPPeers without their passwords.  Each
+*finding*, an error or a warning about a configuration object, becomes an Event on that object.  Only the
+leading controller runs this.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import UTC, datetime
 from math import inf
 from typing import Any, Final
@@ -24,9 +26,12 @@ from crier.kube.errors import AlreadyExists, ApiError, Conflict, Invalid, NotFou
 from crier.kube.events import Recorder, Reference
 from crier.kube.model.errors import CONFIGURATION_ERROR, DecodeError
 from crier.kube.model.pod import Pod
+from crier.kube.model.reduced_peers import format_reduced_peers
 from crier.kube.model.states import (
     COMPONENT_LABEL,
+    CONTROLLER_STATE,
     ERROR,
+    REDUCED_PEERS,
     Result,
     condition_document,
     make_validity_condition,
@@ -40,7 +45,6 @@ from crier.ops.pacing import Wakeup, backoff_seconds
 
 log = logs.get(__name__)
 
-STATE_NAME: Final = "controller"
 FIELD_MANAGER: Final = "poolReconciler"
 """The field manager of the condition, as in MetalLB."""
 COALESCE_DELAY: Final = 0.1
@@ -125,6 +129,7 @@ class ConfigStatusWriter:
                 await self._write_counters(key)
         if controller.states.synced and controller.synced:
             await self._write_state()
+            await self._write_reduced_peers()
 
     def _report(self, findings: tuple[ConfigFinding, ...]) -> None:
         """Log each new finding, and record an Event for it."""
@@ -197,7 +202,7 @@ class ConfigStatusWriter:
 
     async def _write_state(self) -> None:
         """Write the ConfigurationState if it differs from what the pools' errors call for."""
-        key = f"{self._namespace}/{STATE_NAME}"
+        key = f"{self._namespace}/{CONTROLLER_STATE}"
         if key not in self._controller.states.objects:
             await self._create_state()
         state = self._controller.states.objects.get(key)
@@ -216,7 +221,7 @@ class ConfigStatusWriter:
                 now = datetime.fromtimestamp(unix_time(), UTC)
                 await self._api.apply(
                     CONFIGURATION_STATES,
-                    condition_document(STATE_NAME, self._namespace, condition, now),
+                    condition_document(CONTROLLER_STATE, self._namespace, condition, now),
                     namespace=self._namespace,
                     subresource="status",
                     field_manager=FIELD_MANAGER,
@@ -227,15 +232,29 @@ class ConfigStatusWriter:
         except NotFound:
             self._wakeup.set()  # deleted in the meantime: create it again
 
+    async def _write_reduced_peers(self) -> None:
+        state = self._controller.states.objects.get(f"{self._namespace}/{CONTROLLER_STATE}")
+        if state is None or not self._controller.peers.synced:
+            return
+        text = format_reduced_peers(self._controller.peers.objects.values())
+        if text != state.reduced_peers and not self._is_paused(REDUCED_PEERS, text):
+            body = {"metadata": {"annotations": {REDUCED_PEERS: text}}}
+            with suppress(NotFound):  # its deletion starts a pass
+                response = await self._api.patch(
+                    CONFIGURATION_STATES, state.name, body, namespace=state.namespace
+                )
+                self._controller.states.record_response(response)
+                self._overwrites.record_write(REDUCED_PEERS, text, trio.current_time())
+
     async def _write_result(self, result: Result, summary: str) -> None:
         body = {"status": {"result": result.value, "errorSummary": summary}}
         await self._api.patch(
-            CONFIGURATION_STATES, STATE_NAME, body, namespace=self._namespace, subresource="status"
+            CONFIGURATION_STATES, CONTROLLER_STATE, body, namespace=self._namespace, subresource="status"
         )
 
     async def _create_state(self) -> None:
         metadata: dict[str, Any] = {
-            "name": STATE_NAME,
+            "name": CONTROLLER_STATE,
             "namespace": self._namespace,
             "labels": {COMPONENT_LABEL: "controller"},
         }
@@ -246,7 +265,7 @@ class ConfigStatusWriter:
         try:
             await self._api.create(CONFIGURATION_STATES, {"metadata": metadata}, namespace=self._namespace)
         except AlreadyExists:
-            log.debug("state_exists", name=STATE_NAME)
+            log.debug("state_exists", name=CONTROLLER_STATE)
 
     async def _read_owner_references(self) -> list[dict[str, str]]:
         """Return a reference to the controller's own Pod, if it runs in one."""

@@ -5,7 +5,8 @@ requests from the API server a token of the service account `crier-viewer`, whic
 allows nothing else, so the user's own credentials never reach a pod.
 
 By default the requests go through the API server's pod proxy, which needs no route to the nodes.  The proxy
-does not forward the `Authorization` header, so the token has a header of its own.
+does not forward the `Authorization` header, so the token has a header of its own.  The proxy leads to every
+port of the nodes, so the role `crier-viewer` lacks it.  Such a user's requests go directly to the pods.
 """
 
 from __future__ import annotations
@@ -46,6 +47,10 @@ TOKEN_RETRY: Final = 5.0
 REQUEST_TIMEOUT: Final = 8.0
 MAX_AT_ONCE: Final = 16
 """Largest number of requests in flight."""
+NO_ACCESS: Final = "you may not use the API server's proxy, and this machine cannot connect directly"
+"""The reason that says nothing about the pod."""
+CONNECT_TIMEOUT: Final = 1.5
+"""Seconds for a direct connection that the user has not asked for.  There may well be no route."""
 
 
 class _TokenStatusWire(msgspec.Struct, frozen=True):
@@ -86,6 +91,9 @@ class PodClient:
         self.timeout = timeout
         self.on_progress: Callable[[], None] = lambda: None
         """Called at the end of each request."""
+        self._is_proxy_forbidden = False
+        self._tries_left: float = MAX_AT_ONCE
+        """The direct connections that may fail before the others are not tried; infinite after a success."""
         self._token = ""
         self._token_error = ""
         self._token_until = -math.inf
@@ -128,14 +136,13 @@ class PodClient:
 
     async def _fetch[T](self, pod: ProgramPod, path: str, document_type: type[T], timeout: float) -> T:
         timeout = min(timeout, self.timeout)
-        token_header = PROXIED_TOKEN if self.via is Via.PROXY else "Authorization"
-        headers = {token_header: f"Bearer {await self._get_token()}"}
+        token = f"Bearer {await self._get_token()}"
         get = self._through_proxy if self.via is Via.PROXY else self._directly
         sent_at, scope = trio.current_time(), trio.move_on_after(timeout)
         self._pending[scope] = pod, sent_at
         try:
             with scope:
-                return speaker_documents.decode(await get(pod, path, headers, timeout), document_type)
+                return speaker_documents.decode(await get(pod, path, token, timeout), document_type)
             raise Unreachable(f"no answer within {round(scope.deadline - sent_at, 1):g} s")
         except ApiError as problem:
             reason = f"through the API server's proxy: {problem.message}"
@@ -149,25 +156,33 @@ class PodClient:
             del self._pending[scope]
             self.on_progress()
 
-    async def _through_proxy(
-        self, pod: ProgramPod, path: str, headers: dict[str, str], timeout: float
-    ) -> bytes:
-        proxied = PODS.path(self._namespace, f"https:{pod.name}:{pod.metrics_port}", f"proxy{path}")
-        return await self._api.fetch(proxied, headers=headers, timeout=timeout)
+    async def _through_proxy(self, pod: ProgramPod, path: str, token: str, timeout: float) -> bytes:
+        if not self._is_proxy_forbidden:
+            proxied = PODS.path(self._namespace, f"https:{pod.name}:{pod.metrics_port}", f"proxy{path}")
+            try:
+                return await self._api.fetch(proxied, headers={PROXIED_TOKEN: token}, timeout=timeout)
+            except Forbidden as problem:
+                if "pods/proxy" not in problem.message:  # the pod itself has refused
+                    raise
+                self._is_proxy_forbidden = True
+        if self._tries_left <= 0:
+            raise Unreachable(NO_ACCESS)
+        return await self._directly(pod, path, token, timeout)
 
-    async def _directly(self, pod: ProgramPod, path: str, headers: dict[str, str], timeout: float) -> bytes:
+    async def _directly(self, pod: ProgramPod, path: str, token: str, timeout: float) -> bytes:
         if not pod.ip:
             raise Unreachable(f"pod {pod.name} has no IP address")
         host, port = f"[{pod.ip}]" if ":" in pod.ip else pod.ip, pod.metrics_port
+        connect_timeout = min(CONNECT_TIMEOUT, timeout / 2) if self._is_proxy_forbidden else timeout
 
         def get() -> tuple[int, bytes]:
             response = self._pool.request(
                 "GET",
                 f"https://{host}:{port}{path}",
-                headers=headers,
+                headers={"Authorization": token},
                 retries=False,
                 redirect=False,
-                timeout=timeout,
+                timeout=urllib3.Timeout(connect=connect_timeout, read=timeout),
                 preload_content=False,
             )
             try:
@@ -178,7 +193,11 @@ class PodClient:
         try:
             status, data = await trio.to_thread.run_sync(get, abandon_on_cancel=True)
         except urllib3.exceptions.HTTPError as problem:
+            if self._is_proxy_forbidden and isinstance(problem, urllib3.exceptions.ConnectTimeoutError):
+                self._tries_left -= 1
+                raise Unreachable(NO_ACCESS) from None
             raise Unreachable(f"{host}:{port}: {_describe_error(problem)}") from None
+        self._tries_left = math.inf
         if status != 200:
             text = data[:200].decode("utf-8", "replace").strip()
             raise Unreachable(f"{host}:{port} answers {status}{f': {text}' if text else ''}")

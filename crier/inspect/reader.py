@@ -52,8 +52,15 @@ from crier.kube.model.incidents import Incident
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NodeFacts
 from crier.kube.model.pool import PoolObject
+from crier.kube.model.reduced_peers import parse_reduced_peers
 from crier.kube.model.service import Service
-from crier.kube.model.states import SERVICE_NAME_LABEL, ConfigurationState, ServiceBgpStatus, ServiceL2Status
+from crier.kube.model.states import (
+    CONTROLLER_STATE,
+    SERVICE_NAME_LABEL,
+    ConfigurationState,
+    ServiceBgpStatus,
+    ServiceL2Status,
+)
 from crier.kube.resources import Resource
 
 POD_SELECTORS: Final = ("app=metallb", "app.kubernetes.io/component in (controller,speaker)")
@@ -188,7 +195,23 @@ class ClusterReader:
                     nursery.start_soon(self._list_in_focus, source)
                 else:
                     nursery.start_soon(self._list, source)
+        if resources.BGP_PEERS.plural in self._forbidden_kinds:
+            await self._read_reduced_peers()
         self._has_objects.set()
+
+    async def _read_reduced_peers(self) -> None:
+        """Use the controller's copy of the BGPPeers, if there is one."""
+        plural, selector = resources.BGP_PEERS.plural, f"metadata.name={CONTROLLER_STATE}"
+        pages = self._api.list_pages(
+            resources.CONFIGURATION_STATES, namespace=self._namespace, field_selector=selector
+        )
+        with suppress(ApiError, DecodeError):
+            for item in [item async for page in pages for item in page.items]:
+                self._objects[plural] = parse_reduced_peers(
+                    ConfigurationState.decode(bytes(item)).reduced_peers
+                )
+                self._forbidden_kinds.remove(plural)
+                del self._read_errors[plural]
 
     async def _list_services(self, source: Source, options: ReadOptions) -> None:
         if not options.focus:

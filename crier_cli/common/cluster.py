@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import trio
 
 from crier.inspect.cluster import FIELDS, ClusterState, Speaker
-from crier.inspect.pod_client import Unreachable, add_query
+from crier.inspect.pod_client import NO_ACCESS, Unreachable, add_query
 from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
 from crier.kube.model.addresses import Address, parse_valid_addresses
@@ -83,10 +83,11 @@ def find_services_at(cluster: ClusterState, address: Address) -> list[str]:
 
 
 def has_missing_data(cluster: ClusterState) -> bool:
-    """Return True if a speaker did not respond or a resource could not be read."""
-    has_silent_speaker = any(speaker.error or speaker.host_error for speaker in cluster.speakers)
+    """Return True if a speaker did not respond, a pod was not asked, or a resource could not be read."""
+    has_silent_speaker = any(each.error or each.host_error or each.is_inferred for each in cluster.speakers)
     lacks_speakers = not cluster.speakers and cluster.read_part.needs_speakers
-    return bool(cluster.read_errors) or lacks_speakers or has_silent_speaker
+    lacks_controller = any(each.error == NO_ACCESS for each in cluster.controllers)
+    return bool(cluster.read_errors) or lacks_speakers or has_silent_speaker or lacks_controller
 
 
 def require_node(cluster: ClusterState, node: str) -> None:

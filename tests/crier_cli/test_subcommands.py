@@ -24,9 +24,11 @@ from typing import Any
 import pytest
 
 from crier.kube.model.node_facts import facts_document
+from crier.kube.model.states import CONTROLLER_STATE, REDUCED_PEERS
 from crier.kube.model.taken_addresses import Taken
 from crier.policy.taken_addresses import TAKEN_TIME
 from crier_cli.common.exit_status import Exit
+from lab.kube.install import SYSTEM
 from tests.crier_cli.command import ARGUMENTS, CLUSTER_SUBCOMMANDS, CRIER, TIMEOUT, crier, crier_json
 from tests.crier_cli.conftest import NODES, SECRETS, Stage
 
@@ -218,6 +220,12 @@ def test_the_roles_allow_only_what_they_promise(stage: Stage) -> None:
         return  # the embedded API server has no permissions
     viewer = stage.as_account("viewer", cluster_role="crier-viewer", role="crier-viewer")
     operator = stage.as_account("operator", cluster_role="crier-operator", role="crier-viewer")
+    # Without a controller, there is no copy of the BGPPeers.
+    state = {"name": CONTROLLER_STATE, "annotations": {REDUCED_PEERS: "[]"}}
+    head = {"apiVersion": "metallb.io/v1beta1", "kind": "ConfigurationState"}
+    stage.rest.create(
+        f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/configurationstates", head | {"metadata": state}
+    )
     stranger = stage.as_account("stranger")  # without roles
     half = stage.as_account("half", role="crier-viewer")  # lacks the ClusterRole
     for subcommand in ("status", "why", "simulate", "pools", "events"):
@@ -230,6 +238,9 @@ def test_the_roles_allow_only_what_they_promise(stage: Stage) -> None:
     rights = json.loads(crier(viewer, "doctor", "--json", "--timeout", TIMEOUT).stdout)["checks"]
     refused = [check["text"] for check in rights if check["name"] == "permissions"]
     assert refused == [
+        "you may not get pods/log, which support-bundle needs",
+        "you may not get pods/proxy, which --via proxy needs",
+        "you may not list bgppeers, which support-bundle needs",
         "you may not patch nodes, which drain, undrain needs",
         "you may not patch services/status, which rebalance needs",
     ]

@@ -300,8 +300,7 @@ def _check_mtu(survey: Survey, port_tests: PortTests) -> Iterator[Finding]:
         fault = _explain_mtu(survey, senders, receivers, lost[senders[0], receivers[0]])
         yield replace(fault, explains=Symptom.SPLIT_BRAIN | Symptom.CLIENTS_FAIL)
     if port_tests and not lost:
-        nodes = "the tested nodes" if survey.cluster.inferred_count else "all nodes"
-        yield Finding("ok", f"packets of full size arrive between {nodes}", check="mtu")
+        yield Finding("ok", "packets of full size arrive between all nodes", check="mtu")
 
 
 def _explain_mtu(survey: Survey, senders: list[str], receivers: list[str], port: PortCheck) -> Finding:

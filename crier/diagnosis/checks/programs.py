@@ -33,6 +33,7 @@ from crier.diagnosis.silent_pods import (
 from crier.diagnosis.transitions import is_recent
 from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
+from crier.inspect.pod_client import NO_ACCESS
 from crier.inspect.profiles import MAX_LOOP_DELAY
 from crier.inspect.speaker_documents import PortCheck
 from crier.kube.model.annotations import ALERT_UNANNOUNCED
@@ -94,6 +95,8 @@ def _explain_no_leader(survey: Survey) -> Finding:
         )
         text = f"the controller pauses until another one has ended: {', '.join(other_controllers)}"
         return Finding("error", text, remedy, grade="seen")
+    if any(each.error == NO_ACCESS and each.pod.ready for each in controllers):
+        return _explain_no_access("the controller")
     first = next((each for each in controllers if each.document), controllers[0])
     next_step = survey.advise_reading_log(first.pod.name)
     nodes = make_subjects("Node", *(each.pod.node for each in controllers))
@@ -126,6 +129,11 @@ def _explain_no_leader(survey: Survey) -> Finding:
         symptom=Symptom.NODE_SILENT | Symptom.POD_SILENT,
         suspects=nodes,
     )
+
+
+def _explain_no_access(program: str) -> Finding:
+    remedy = Remedy("bind the Role crier-operator (docs/operate/cli.md), or use the status page")
+    return Finding("hint", f"{program} was not checked: {NO_ACCESS}", remedy, grade="seen")
 
 
 @check("speakers", ok="all speakers are ready and answer", needs=["pods"])
@@ -274,6 +282,8 @@ def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | N
             text += f", after {pod.restarts} restarts"
             next_step = Remedy("check its previous log for why it exited", f"{logs} --previous")
         return Finding("error", text, next_step, grade="possible", symptom=Symptom.SPLIT_BRAIN)
+    if node.error == NO_ACCESS and pod.ready and not node.away:
+        return _explain_no_access("its speaker")
     return None if node.responding else _explain_silent_speaker(survey, node, pod)
 
 

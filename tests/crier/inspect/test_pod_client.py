@@ -21,10 +21,18 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from crier.inspect.pod_client import TOKEN_RETRY, TOKEN_SECONDS, PodClient, Unreachable, Via
+from crier.inspect.pod_client import (
+    MAX_AT_ONCE,
+    NO_ACCESS,
+    TOKEN_RETRY,
+    TOKEN_SECONDS,
+    PodClient,
+    Unreachable,
+    Via,
+)
 from crier.inspect.speaker_documents import MAX_DOCUMENT, SpeakerDocument
 from crier.kube.client import MAX_CONCURRENT, Api
-from crier.kube.errors import ApiError, unavailable
+from crier.kube.errors import ApiError, Forbidden, unavailable
 from crier.ops.http import selfsigned
 from tests.crier_cli.builders import pod
 
@@ -131,4 +139,29 @@ async def test_a_direct_request_returns_the_document_or_names_the_error(port: in
         await client.fetch(speaker, "/host", SpeakerDocument)
     with pytest.raises(Unreachable, match="the limit is"):
         await client.fetch(speaker, "/why", SpeakerDocument)
+    client.close()
+
+
+class ViewerApi(TokenApi):
+    async def fetch(self, path: str, *, headers: Any, timeout: float) -> bytes:
+        raise Forbidden(403, "Forbidden", 'User "viewer" cannot get resource "pods/proxy" in API group ""')
+
+
+async def test_a_user_who_may_not_use_the_proxy_connects_directly(port: int) -> None:
+    client = PodClient(cast("Api", ViewerApi()), "metallb-system")
+    speaker = replace(pod("iris1", arguments=[f"--port={port}"]), ip="127.0.0.1")
+    assert (await client.fetch(speaker, "/status", SpeakerDocument)).node == "iris1"
+    for _ in range(2 * MAX_AT_ONCE):
+        with pytest.raises(Unreachable, match=NO_ACCESS):
+            await client.fetch(replace(speaker, ip="127.0.0.2"), "/status", SpeakerDocument)
+    assert (await client.fetch(speaker, "/status", SpeakerDocument)).node == "iris1"
+    client.close()
+
+
+async def test_without_a_route_only_the_first_pods_are_tried(port: int) -> None:
+    client = PodClient(cast("Api", ViewerApi()), "metallb-system")
+    speaker = replace(pod("iris1", arguments=[f"--port={port}"]), ip="127.0.0.1")
+    for each in (*[replace(speaker, ip="127.0.0.2")] * MAX_AT_ONCE, speaker):
+        with pytest.raises(Unreachable, match=NO_ACCESS):
+            await client.fetch(each, "/status", SpeakerDocument)
     client.close()

@@ -19,6 +19,8 @@ from allocator.features.page.serve import StatusPage
 from bench.large.objects import SYSTEM
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.overview import overview
+from crier.inspect.cluster import Controller, Speaker
+from crier.inspect.pod_client import NO_ACCESS
 from crier.inspect.port_clients import FAILING, PortClients
 from crier.inspect.profiles import MAX_CHANGING, SMALL_CLUSTER
 from crier.inspect.reader import ReadOptions
@@ -36,7 +38,7 @@ from crier.inspect.speaker_documents import (
 )
 from crier.ops.containment import Failure
 from crier.ops.silences import RecentSilences
-from crier_cli import status
+from crier_cli import doctor, status
 from crier_cli.common.cluster import has_missing_data
 from crier_cli.common.command import Command
 from crier_cli.common.output import Output
@@ -178,7 +180,7 @@ async def cluster():
 
 
 def summarize(state):
-    """Return the findings, the health of each VIP, the state of each node, and the exit status."""
+    """Return the findings, the health of each VIP, the state of each node, and whether all is well."""
     summary = overview(state)
     findings = [each for each in diagnose(state) if each.severity not in ("ok", "skipped")]
     return {
@@ -188,7 +190,7 @@ def summarize(state):
             f"{each.name} {each.note} {each.responding} {each.reachable_for} {each.vips}"
             for each in summary.nodes
         ),
-        f"{summary.healthy} {has_missing_data(state)}",
+        f"{summary.healthy} {any(each.error or each.host_error for each in state.speakers)}",
     }
 
 
@@ -266,7 +268,7 @@ async def test_speakers_that_were_not_asked_are_not_silent(cluster):
     assert len(cluster.asked) == 4  # the first three, and the newest
     assert all(node.is_reached_by_all and not node.error for node in summary.nodes)
     assert {vip.health for vip in summary.vips if vip.owner} == {"ok"}
-    assert not has_missing_data(state)
+    assert has_missing_data(state), "the exit status 0 would claim too much"
     assert "crier status --all" in summary.unasked_note
     assert not overview(await cluster.read(EVERYBODY)).unasked_note
 
@@ -358,6 +360,33 @@ async def test_only_an_output_with_all_details_asks_everybody(cluster, capsys, f
     await status.show(Command(options, cluster, cluster, Output(sys.stdout)))
     assert (len(cluster.asked) == len(cluster.nodes)) == is_everybody
     assert ("were not asked" in capsys.readouterr().out) != is_everybody
+
+
+async def test_doctor_asks_everybody(cluster, monkeypatch):
+    async def find_nothing(_):
+        return ()
+
+    for of_the_user in ("check_permissions", "_check_redirects"):
+        monkeypatch.setattr(doctor, of_the_user, find_nothing)
+    await doctor.show(
+        Command(make_parser("doctor").parse_args(["-n", SYSTEM]), cluster, cluster, Output(sys.stdout))
+    )
+    assert len(cluster.asked) == len(cluster.nodes)
+
+
+async def test_pods_that_a_viewer_cannot_reach_are_no_fault(cluster):
+    state = await cluster.read(EVERYBODY)
+    speakers = tuple(Speaker(each.pod, error=NO_ACCESS) for each in state.speakers)
+    controllers = tuple(Controller(each.pod, error=NO_ACCESS) for each in state.controllers)
+    known = {str(each) for each in diagnose(state)}
+    for unreached in (
+        replace(state, controllers=controllers),
+        replace(state, controllers=controllers, speakers=speakers),
+    ):
+        new = [each for each in diagnose(unreached) if str(each) not in known]
+        assert [str(each) for each in new if each.severity in ("error", "warning")] == []
+        assert any("was not checked" in str(each) for each in new)
+        assert has_missing_data(unreached)
 
 
 async def test_the_page_asks_everybody_only_for_its_json(cluster):

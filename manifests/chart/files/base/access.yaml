@@ -1,7 +1,7 @@
 # Roles for users of the command `crier`. Until you bind them, only cluster administrators can use it (docs/operate/cli.md).
 #
-# `crier` connects to the speakers through the API server's pod proxy, with a short-lived token of the service account
-# crier-viewer. This token can only read the speakers' documents. The user's own token is never sent to them.
+# `crier` connects to the speakers with a short-lived token of the service account crier-viewer.
+# This token can only read the speakers' documents. The user's own token is never sent to them.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -81,7 +81,7 @@ rules:
     resources: [nodes, services/status]
     verbs: [patch]
 ---
-# For all users of `crier`: the resources in Crier's own namespace, and access to the speakers.
+# For all users of `crier`: the resources in Crier's own namespace that have no secret, and the speakers' documents.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -95,7 +95,6 @@ rules:
       - ipaddresspools
       - l2advertisements
       - bgpadvertisements
-      - bgppeers
       - bfdprofiles
       - communities
       - servicel2statuses
@@ -109,12 +108,22 @@ rules:
     resources: [pods]
     verbs: [list]
   - apiGroups: [""]
-    resources: [pods/log]
-    verbs: [get]
-  - apiGroups: [""]
-    resources: [pods/proxy]
-    verbs: [get]
-  - apiGroups: [""]
     resources: [serviceaccounts/token]
     resourceNames: [crier-viewer]
     verbs: [create]
+---
+# For operators, in addition.  BGPPeers may have passwords, and the proxy leads to every port of the speakers' nodes.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: crier-operator
+  namespace: metallb-system
+  labels:
+    app: metallb
+rules:
+  - apiGroups: [metallb.io]
+    resources: [bgppeers]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [pods/log, pods/proxy]
+    verbs: [get]
