@@ -1,7 +1,8 @@
 """Watches the status page of a lab in a real browser, through routine work and through faults.
 
 `lab` has node-1 to node-3 and the Service `web`.  `tab` shows the page.  `wait_for(css, *words)` waits until
-the elements that match have all these words.  `ALARMS` collects each error that the page shows from then on.
+the elements that match have all these words.  `ALARMS` collects each error that the page shows from then on,
+and each VIP whose health is unknown.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ window.alarms = new Set();
 new MutationObserver(() => {
   for (const each of document.querySelectorAll(":is(#problems, #vips) .tag.bad"))
     alarms.add(each.closest("li, tr, summary").textContent);
+  for (const each of document.querySelectorAll(".vips .tag"))
+    if (each.textContent === "unknown") alarms.add(each.closest("tr").textContent);
 }).observe(document.body, { subtree: true, childList: true, characterData: true });
 """
 
@@ -68,6 +71,12 @@ def wait_for(tab):
 
     wait("#head, .vips", "no problems found", "announced")
     return wait
+
+
+def restart_controller(lab):
+    lab.kill_controller()
+    lab.processes.all["controller"].popen.wait(PATIENCE)
+    trio.run(lab.start_controller)
 
 
 def test_new_services_a_cordon_and_a_restart_of_the_controller_show_no_error(lab, tab, wait_for):
@@ -111,8 +120,11 @@ def test_faults_are_shown_while_they_last_and_an_outage_also_afterwards(lab, tab
     lab.kubelet.set_ready("node-3", True)
     for node in NODES:
         trio.run(lab.power_on, node)
+    restart_controller(lab)
     wait_for("#head, .vips", "no problems found", "announced")
-    wait_for(".timeline .gap:not(:last-child)", "unknown from")
+    wait_for(".timeline a", "unknown to", "all Services down")
+    [outage] = (each for each in tab.read(".incidents .summary") if "no speaker" in each)
+    assert "at most" not in outage
 
     api = lab.processes.all["api"]
     api.send(signal.SIGSTOP)
@@ -121,6 +133,27 @@ def test_faults_are_shown_while_they_last_and_an_outage_also_afterwards(lab, tab
     finally:
         api.send(signal.SIGCONT)
     wait_for("#head", "no problems found")
+
+
+@pytest.mark.long
+def test_pauses_between_two_outages_of_the_network_stay_apart(lab, tab, wait_for):
+    def wait_for_labels(*words):
+        for attempt in eventually():
+            with attempt:
+                labels = [label.rpartition(": ")[2] for label in tab.read(".timeline li:not(.service) a")]
+                assert labels == [*words], tab.read(".incidents .summary")
+                assert "to now" not in " ".join(tab.read(".timeline a"))
+        trio.run(lab.ready)
+
+    with lab.lan.outage():
+        time.sleep(10)
+    wait_for_labels("failed")
+    for count in (1, 2):
+        lab.lan.pause("node-2", 8)
+        wait_for_labels("failed", *["paused"] * count)
+    with lab.lan.outage():
+        time.sleep(10)
+    wait_for_labels("failed", "failed", "paused", "paused")
 
 
 @pytest.mark.long

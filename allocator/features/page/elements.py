@@ -40,6 +40,14 @@ def collapsible(name: str, summary: str, body: str) -> str:
     return f'<details id="{escape_html(name)}"><summary>{summary}</summary>{body}</details>'
 
 
+def fold_list(name: str, css_class: str, entries: Sequence[str], open_count: int, noun: str) -> str:
+    """Return `<li>` entries.  Those beyond `open_count` are folded under their number and `noun`."""
+    first, rest = entries[:open_count], entries[open_count:]
+    shown = f'<ul class="{css_class}">{"".join(first)}</ul>' if first else ""
+    folded = f'<ul class="{css_class}">{"".join(rest)}</ul>'
+    return shown + (collapsible(name, f"{len(rest):,} {noun}", folded) if rest else "")
+
+
 def table(
     caption: str, heads: Sequence[str], rows: Sequence[Row], empty_text: str, css_class: str = ""
 ) -> str:

@@ -19,10 +19,18 @@ from functools import cache, partial
 from importlib import resources
 from typing import Final
 
-from allocator.features.page import timeline
-from allocator.features.page.elements import Row, collapsible, coloured_node, section, state_badge, table
+from allocator.features.page import incidents, timeline
+from allocator.features.page.elements import (
+    Row,
+    collapsible,
+    coloured_node,
+    fold_list,
+    section,
+    state_badge,
+    table,
+)
+from allocator.features.page.name_lists import NameLists
 from crier.diagnosis.history import Move
-from crier.diagnosis.incidents import IncidentLine, format_for_people
 from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, format_large_count
 from crier.diagnosis.overview import Overview, Problem
 from crier.diagnosis.scales import HEALTH_IN_WORDS
@@ -32,16 +40,15 @@ from crier.election.reason_texts import describe_owner
 from crier.ops.text import escape_html
 
 MAX_ROWS: Final = 1000
-"""Largest number of VIPs in the page.  The JSON document contains all VIPs."""
+"""Largest number of VIPs, and of problems, in the page.  The JSON document contains all."""
 MAX_LISTED_SHARES: Final = 10
 """Largest number of nodes whose shares of a VIP's connections (`--balance`) are listed."""
 MAX_UNGROUPED_VIPS: Final = 20
 """If there are more VIPs, they are grouped by pool, and the faulty ones are also listed on top."""
 MAX_NODES: Final = 12
 """If there are more nodes, those without problems are folded."""
-MAX_PROBLEMS: Final = 50
-MAX_NAMED: Final = 200
-"""Largest number of addresses that a problem names."""
+MAX_OPEN_PROBLEMS: Final = 50
+MAX_OPEN_MOVES: Final = 5
 PALETTE: Final = 8
 """Number of colours for nodes in the style sheet."""
 
@@ -86,16 +93,18 @@ def page(
     notice = f'<p class="notice" role="alert">{escape_html(failure)}</p>' if failure else ""
     tone, verdict = ("bad", "out of date") if failure or overview is None else _judge(overview)
     # The values for the placeholders in `_FRAME`.
-    parts = {"summary": "", "problems": "", "vips": "", "rest": ""}
+    parts = {"summary": "", "problems": "", "vips": "", "rest": "", "lists": ""}
     if overview is not None:
         colours = {line.name: index % PALETTE for index, line in enumerate(overview.nodes)}
         problems = [problem for problem in overview.problems if problem.severity != "info"]
         hints = [problem for problem in overview.problems if problem.severity == "info"]
+        lists = NameLists(overview.vips)
         parts = {
             "summary": _summary(overview),
-            "problems": _problems("Problems", problems) + _problems("Hints", hints),
+            "problems": _problems("Problems", problems, lists) + _problems("Hints", hints, lists),
             "vips": _vips(overview, colours),
-            "rest": "\n".join(_sections_below_vips(overview, colours, connections or {})),
+            "rest": "\n".join(_sections_below_vips(overview, colours, connections or {}, lists)),
+            "lists": lists.show_hidden_copies(),
         }
     parts |= {"tone": tone, "verdict": verdict, "notice": notice, "version": escape_html(version)}
     return _FRAME.format(css=asset("page.css"), js=asset("page.js"), **parts)
@@ -106,11 +115,11 @@ def _count(number: int, noun: str) -> str:
 
 
 def _sections_below_vips(
-    overview: Overview, colours: Mapping[str, int], connections: Mapping[str, int]
+    overview: Overview, colours: Mapping[str, int], connections: Mapping[str, int], lists: NameLists
 ) -> Iterable[str]:
-    yield section("Incidents", "the newest first; crier history prints them", _incidents(overview.incidents))
-    period = "Services that got a node or had an outage in the last hour; older moves can be missing"
-    yield section("Who served", period, timeline.draw(overview, colours))
+    yield section("Timeline", "the last hour, in UTC", timeline.draw(overview, lists))
+    order = "the newest first; crier history prints them"
+    yield section("Incidents", order, incidents.show(overview.incidents, lists))
     if overview.moves:
         yield section("Moves", f"the newest {len(overview.moves)}", _moves(overview, colours))
     yield '<div class="two">'
@@ -140,12 +149,12 @@ def _summary(overview: Overview) -> str:
     )
 
 
-def _problems(title: str, problems: Sequence[Problem]) -> str:
+def _problems(title: str, problems: Sequence[Problem], lists: NameLists) -> str:
     """Return one entry for each cause, with its remedy."""
     if not problems:
         return ""
     entries = []
-    for index, problem in enumerate(problems[:MAX_PROBLEMS]):
+    for index, problem in enumerate(problems[:MAX_ROWS]):
         text = problem.text
         heading = "" if problem.about == problem.check else problem.about  # a check's name is internal
         parts = [f"<p><strong>{escape_html(heading)}</strong> {escape_html(text.summary)}</p>"]
@@ -158,17 +167,10 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
             button = f'<button class="copy" aria-label="Copy {escape_html(command)}">Copy</button>'
             parts.append(f'<div class="command"><pre>{escape_html(command)}</pre>{button}</div>')
         if len(problem.addresses) > 1:
-            more = len(problem.addresses) - MAX_NAMED
-            names = "".join(f"<span>{escape_html(name)}</span> " for name in problem.addresses[:MAX_NAMED])
-            names += f"and {more} more" if more > 0 else ""
-            summary = f"{len(problem.addresses)} addresses"
-            parts.append(
-                collapsible(f"{title.lower()}-{index}", summary, f'<p class="addresses">{names}</p>')
-            )
+            parts.append(lists.show(f"{title.lower()}-{index}", "Addresses", problem.addresses))
         entries.append(f"<li>{state_badge(problem.severity)}<div>{''.join(parts)}</div></li>")
-    hidden = len(problems) - MAX_PROBLEMS
-    count = f"the first {MAX_PROBLEMS} of {len(problems)}" if hidden > 0 else f"{len(problems)}"
-    return section(title, count, f'<ul class="problems">{"".join(entries)}</ul>')
+    count = f"the first {MAX_ROWS} of {len(problems)}" if len(problems) > MAX_ROWS else f"{len(problems)}"
+    return section(title, count, fold_list(f"more-{title}", "problems", entries, MAX_OPEN_PROBLEMS, "more"))
 
 
 # ------------------------------------------------------------------------------------------------- VIPs
@@ -307,44 +309,25 @@ def _controllers(controllers: Iterable[ControllerLine]) -> str:
     return table("Controllers", ("Pod", "Node", "Role", "Note"), rows, "No controller's pod is known.")
 
 
-def _incidents(incidents: Sequence[IncidentLine]) -> str:
-    entries = []
-    for incident in incidents:
-        when = format_for_people(incident.shown_at)
-        lines = "".join(f"<p><small>{escape_html(line)}</small></p>" for line in incident.details)
-        advice = f'<p class="remedy">{escape_html(incident.advice)}</p>' if incident.advice else ""
-        names = escape_html(" ".join((*incident.nodes, *incident.services)))  # for the search
-        text = f"<p>{escape_html(incident.summary)}</p>{lines}{advice}<span hidden>{names}</span>"
-        entries.append(f"<li><code>{when}</code><div>{text}</div></li>")
-    if not entries:
-        return '<p class="none">No incident is on record.</p>'
-    newest, older = (
-        f'<ul class="incidents">{"".join(part)}</ul>'
-        for part in (entries[:_OPEN_ENTRIES], entries[_OPEN_ENTRIES:])
-    )
-    return newest + (collapsible("incidents", "Older incidents", older) if entries[_OPEN_ENTRIES:] else "")
-
-
 def _moves(overview: Overview, colours: Mapping[str, int]) -> str:
     rows = [
         (
             f"<code>{escape_html(move.at.replace('T', ' ').replace('Z', ''))}</code>",
             escape_html(move.service),
-            coloured_node(move.before, colours),
-            coloured_node(move.node, colours),
+            coloured_node("" if move.second else move.before, colours),
+            ("stayed on " if move.second else "") + coloured_node(move.node, colours),
             escape_html(move.why or move.protocol),
         )
         for move in overview.moves
     ]
     heads = ("When (UTC)", "Service", "From", "To", "Why")
-    newest = table("Moves, the newest first", heads, rows[:_OPEN_ENTRIES], "", "moves")
-    if len(rows) <= _OPEN_ENTRIES:
+    newest = table("Moves, the newest first", heads, rows[:MAX_OPEN_MOVES], "", "moves")
+    if len(rows) <= MAX_OPEN_MOVES:
         return newest
-    older = table("Older moves", heads, rows[_OPEN_ENTRIES:], "", "moves")
-    return newest + collapsible("moves", "Older moves", older)
+    older = table("Older moves", heads, rows[MAX_OPEN_MOVES:], "", "moves")
+    return newest + collapsible("moves", f"{len(rows) - MAX_OPEN_MOVES} older", older)
 
 
-_OPEN_ENTRIES: Final = 5
 _LEADER: Final = '<span class="tag good">leader</span>'
 _FRAME: Final = """<!doctype html>
 <html lang="en">
@@ -362,10 +345,12 @@ _FRAME: Final = """<!doctype html>
 <p id="find"><input id="filter" type="search" aria-label="Filter the page" \
 placeholder="Find an address, Service, node or pool" autocomplete="off" spellcheck="false"></p>
 <p id="no-match" class="none" role="status" hidden>No VIP on this page matches the search.</p>
+<p id="no-incident" class="none" role="status" hidden>No incident on record matches the search.</p>
 <p id="hidden-problems" class="none" role="status" hidden>The search hides some problems.</p>
 <div id="problems">{problems}</div>
 <div id="vips">{vips}</div>
 <div id="rest">{rest}</div>
+<div id="lists" hidden>{lists}</div>
 </main>
 <footer><p>Crier {version}. Read-only; <code>crier doctor</code> runs more checks. \
 As JSON: <a href="page.json">page.json</a>.</p></footer>

@@ -2,28 +2,69 @@
 "use strict";
 // In milliseconds. A server that is silent for PATIENCE is reported and asked again; the request goes on until TIMEOUT.
 const PERIOD = 3000, PATIENCE = 6000, TIMEOUT = 30000;
-const PARTS = ["head", "notice", "problems", "vips", "rest"];
+const PARTS = ["head", "notice", "problems", "vips", "rest", "lists"];
 const part = (id, page = document) => page.getElementById(id), filter = part("filter");
-const ROWS = ":is(.vips, .moves) tbody tr, :is(.problems, .timeline, .incidents) > li";
+const ROWS = ":is(tbody tr, :is(.problems, .timeline, .incidents) > li)";
+const MAX_MARKED = 3;
 let timer, requests = 0;
 
 // The groups that only the search has opened, by id.
 const openedBySearch = new Set();
 
-// The reason why a VIP is on its node names other nodes, so it does not count.
-const readRow = (row) => row.textContent.replace(row.querySelector(".reason")?.textContent ?? "", "").toLowerCase();
+// The reason why a VIP is on its node names other nodes, so it does not count. A Service's addresses do.
+function readText(element) {
+  const text = element.textContent.replace(element.querySelector(".reason")?.textContent ?? "", "");
+  const aliases = [element, ...element.querySelectorAll("[data-alias]")].map((each) => each.dataset.alias ?? "");
+  return [text, ...aliases].join(" ").toLowerCase();
+}
 
-// Hides the rows that lack a word of the search field.
+// Copies each long list of names to where it is open. See name_lists.py.
+function fillLists(page) {
+  for (const place of page.querySelectorAll("details[open] > [data-list]:empty")) {
+    place.append(...part(place.dataset.list, page).cloneNode(true).childNodes);
+  }
+}
+
+// Shows beside each long list which of its names match. Returns the text of these names, by the list's id.
+function markLists(page, words) {
+  const texts = new Map(), marks = new Map();
+  for (const list of part("lists", page).children) {
+    const names = words.length ? [...list.children].filter((name) => words.some((word) => readText(name).includes(word))) : [];
+    const shown = names.slice(0, MAX_MARKED).map((name) => name.textContent);
+    texts.set(list.id, names.map(readText).join(" "));
+    marks.set(list.id, shown.join(", ") + (names.length > MAX_MARKED ? ", …" : ""));
+  }
+  for (const place of page.querySelectorAll("[data-list]")) {
+    place.parentElement.querySelector("mark").textContent = marks.get(place.dataset.list);
+  }
+  return texts;
+}
+
+// Hides the rows that lack a word of the search field, and whatever is left without a row.
 function applyFilter(page) {
-  const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
-  const hasMatch = (element) => element.querySelector(`:is(${ROWS}):not([hidden])`) !== null;
-  for (const row of page.querySelectorAll(ROWS)) row.hidden = !words.every((word) => readRow(row).includes(word));
-  for (const group of page.querySelectorAll("details:has(.vips, .moves, .timeline, .incidents)")) {
-    group.hidden = !hasMatch(group);
-    if (words.length && !group.open) openedBySearch.add(group.id), (group.open = true);
-    if (!words.length && openedBySearch.delete(group.id)) group.open = false;
+  const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean), inLists = markLists(page, words);
+  const isMatch = (row) => {
+    const listed = [...row.querySelectorAll("[data-list]")].map((place) => inLists.get(place.dataset.list));
+    const text = [readText(row), ...listed].join(" ");
+    return words.every((word) => text.includes(word));
+  };
+  for (const row of page.querySelectorAll(ROWS)) {
+    row.hidden = words.length > 0 && !row.matches(".any, :has(.any)") && !isMatch(row);
+  }
+  // The row of a node or of the network stays with its incidents.
+  for (const label of page.querySelectorAll(".timeline > li[hidden]:not(.service) a")) {
+    if (!part(label.getAttribute("href").slice(1), page)?.closest("li[hidden]")) label.closest("li").hidden = false;
+  }
+  const hasMatch = (element) => element.querySelector(`${ROWS}:not([hidden])`) !== null;
+  for (const box of page.querySelectorAll(`:is(section, details, table, .two):has(${ROWS})`)) {
+    box.hidden = !hasMatch(box);
+    if (!box.matches("details")) continue;
+    box.classList.toggle("searched", words.length > 0);
+    if (words.length && !box.open) openedBySearch.add(box.id), (box.open = true);
+    if (!words.length && openedBySearch.delete(box.id)) box.open = false;
   }
   part("no-match").hidden = !words.length || hasMatch(part("vips", page));
+  part("no-incident").hidden = !words.length || page.querySelector(".incidents > li:not([hidden])") !== null;
   part("hidden-problems").hidden = page.querySelector(".problems > li[hidden]") === null;
 }
 
@@ -45,6 +86,7 @@ function show(fresh) {
     if (same) same.open = each.open;
   }
   applyFilter(fresh);
+  fillLists(fresh);
   for (const id of PARTS) patch(part(id), part(id, fresh));
   document.title = fresh.title;
 }
@@ -83,4 +125,5 @@ async function copyCommand({ target }) {
 
 filter.addEventListener("input", () => applyFilter(document));
 document.addEventListener("click", copyCommand);
+document.addEventListener("toggle", () => fillLists(document), { capture: true });
 setTimeout(refresh, PERIOD);

@@ -1,17 +1,19 @@
-"""Draws the status page's timeline: which node announced each Service in the last hour.
+"""Draws the last hour of the record of incidents, and nothing else.
 
-Each Service gets a row of bars, one for each node that announced it, and a gap for each outage and each
-time without knowledge.  The gaps come from the record of incidents, and the nodes from the Services' moves.
+There is a row for the network, one for each node, and one for each Service that had a gap.  Each incident is
+a bar, and a label with its times, because a phone has neither room in a bar nor tooltips.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from allocator.features.page.elements import collapsible
+from allocator.features.page.elements import collapsible, fold_list
+from allocator.features.page.name_lists import NameLists
+from crier.diagnosis.incidents import IncidentLine
 from crier.diagnosis.overview import Overview
+from crier.kube.model.incidents import Cause, Kind
 from crier.kube.model.timestamps import format_time, parse_time
 from crier.ops.text import escape_html
 
@@ -19,148 +21,114 @@ HOUR: Final = 3600.0
 MIN_SPAN: Final = 60.0
 """Shortest time in seconds that the drawing shows."""
 MARGIN: Final = 1.1
-"""The drawing begins a little before the first change."""
-MAX_OPEN: Final = 20
-"""Number of Services whose rows are not folded."""
-MAX_LEGEND: Final = 24
-MAX_LABELS: Final = 6
-STEPS: Final = (10, 30, 60, 120, 300, 600, 900, 1200)
-"""The possible intervals between two marks on the time axis, in seconds."""
-NO_NODE: Final = ""
-"""The node's name in an outage, when no node has announced the Service."""
-UNKNOWN: Final = "?"
-"""The node's name while nothing shows whether a node has announced the Service."""
-SOME_NODE: Final = "*"
-"""The node's name for a Service without a known owner, such as one that several nodes announce by BGP."""
-_GAPS: Final = {NO_NODE: ("not served", "nobody"), UNKNOWN: ("unknown", "gap")}
-"""The label and the CSS class of each."""
+"""The drawing begins a little before the first incident."""
+MIN_WIDTH: Final = 0.5
+"""Width of the shortest bar, in percent."""
+MAX_OPEN: Final = 12
+"""Number of rows of nodes, of rows of Services, and of labels in a row, that are not folded."""
+MAX_GAPS: Final = 2000
+"""Number of bars in the rows of Services.  Hundreds of Services can lose their pods every few seconds."""
+MAX_TICKS: Final = 4
+STEPS: Final = (20, 60, 120, 300, 600, 900)
+"""The possible intervals between two ticks of the time axis, in seconds."""
+NETWORK, ALL_NODES = "the network", "all nodes"
+"""The names of two rows.  No node can have them, because of the space."""
+_WORDS: Final[dict[str, str]] = {
+    Cause.PAUSE: "paused",
+    Cause.REBOOT: "rebooted",
+    Cause.REMOVED: "silent, then deleted",
+    Cause.NO_POD: "no ready pod",
+    Kind.NODE: "silent",
+    Kind.NETWORK: "failed",
+    Kind.CLUSTER: "all Services down",
+    Kind.BGP: "no BGP session",
+    Kind.CONNECTIONS: "connections ended",
+}
+"""The label of a cause, or else of a kind.  The others are their own labels."""
+
+type Bar = tuple[IncidentLine, str]
+"""An incident, and when it ended for one row; "" while it lasts."""
 
 
-@dataclass(frozen=True, slots=True)
-class Announcement:
-    """A node announced a Service from `begin` to `end`, in seconds of Unix time."""
+def draw(overview: Overview, lists: NameLists) -> str:
+    """Return the time axis and the rows."""
+    now, today = parse_time(overview.at), overview.at.partition("T")[0]
+    rows, omitted = _collect_bars(overview, format_time(now - HOUR))
+    first = min((parse_time(line.shown_at) for bars in rows.values() for line, _ in bars), default=0.0)
+    span = min(HOUR, max(MIN_SPAN, MARGIN * (now - first)))
 
-    node: str
-    """`NO_NODE` if no node did."""
-    begin: float
-    end: float
+    def place(at: str) -> float:  # in percent of the width
+        return round(100 * min(1.0, max(0.0, 1 - (now - parse_time(at or overview.at)) / span)), 2)
 
+    def draw_rows(element_id: str, names: Iterable[str]) -> str:
+        entries = [_draw_row(name, rows[name], place, today, lists) for name in names]
+        return fold_list(f"timeline-{element_id}", "timeline", entries, MAX_OPEN, f"more {element_id}")
 
-def draw(overview: Overview, colours: Mapping[str, int]) -> str:
-    """Return a row for each Service, the last change first.  `colours`: each node's number in the CSS."""
-    now = _parse(overview.at)
-    found = list(find_announcements(overview, now).items())
-    found.sort(key=lambda each: (len(each[1]) == 1, -each[1][-1].begin))  # new Services come last
-    if not found:
-        return '<p class="none">There was no move and no outage.</p>'
-    changes = (bar.begin for _, row in found for bar in row if bar.begin > now - HOUR)
-    span = min(HOUR, max(MIN_SPAN, MARGIN * (now - min(changes, default=0.0))))
-
-    def place(at: float) -> float:  # in percent of the width
-        return round(100 * max(0.0, 1 - (now - at) / span), 2)
-
-    step = next((step for step in STEPS if span / step <= MAX_LABELS), STEPS[-1])
+    step = next(step for step in STEPS if span / step <= MAX_TICKS)
+    ticks = map(format_time, range(int(now - now % step), int(now - span), -step))
     axis = "".join(
-        f'<text x="{place(at)}%" y="14">{_clock(at)[: 8 if step < 60 else 5]}</text>'
-        for at in range(int(now - now % step), int(now - span), -step)
-        if 6 < place(at) < 94
+        f'<text x="{place(at)}%" y="14">{at.partition("T")[2][: 8 if step < 60 else 5]}</text>'
+        for at in ticks
+        if 9 < place(at) < 91
     )
-    bars = ((escape_html(key), "".join(_bar(each, place, colours) for each in row)) for key, row in found)
-    rows = [f"<li><span>{name}</span><svg>{svg}</svg></li>" for name, svg in bars]
-
-    def show(part: Iterable[str]) -> str:
-        return f'<ul class="timeline">{"".join(part)}</ul><svg class="axis" aria-hidden="true">{axis}</svg>'
-
-    more = rows[MAX_OPEN:]
-    folded = collapsible("timeline", f"{len(more)} more", show(more)) if more else ""
-    return show(rows[:MAX_OPEN]) + folded + _draw_legend((bar for _, row in found for bar in row), colours)
+    common, services = [name for name in rows if " " in name], sorted(name for name in rows if "/" in name)
+    nodes = sorted(rows.keys() - {*common, *services}, key=lambda name: (not rows[name], name))
+    parts = draw_rows("rows", common), draw_rows("nodes", nodes), draw_rows("Services", services)
+    note = f'<p class="none">{omitted:,} older gaps are only in the list of incidents.</p>' if omitted else ""
+    return f'<svg class="axis" aria-hidden="true">{axis}</svg>{"".join(parts)}{note}'
 
 
-def _draw_legend(bars: Iterable[Announcement], colours: Mapping[str, int]) -> str:
-    """Return the meaning of each colour, because a short bar has no room for its name."""
-    styles = sorted({_choose_style(each.node, colours) for each in bars})[:MAX_LEGEND]
-    entries = (
-        f'<span><svg class="{colour}" aria-hidden="true"><rect width="100%" height="100%" rx="2"/></svg>'
-        f"{escape_html(name)}</span>"
-        for name, colour in styles
-    )
-    return f'<p class="legend">{" ".join(entries)}</p>'
+def _collect_bars(overview: Overview, since: str) -> tuple[dict[str, list[Bar]], int]:
+    """Return the bars of each row, the oldest first, and the number of those beyond `MAX_GAPS`."""
+    rows: dict[str, list[Bar]] = {name: [] for name in (NETWORK, *(node.name for node in overview.nodes))}
+    gaps = 0
+    for line in overview.incidents:
+        for name in _name_rows(line):
+            if not (end := line.ends.get(name, line.end)) or end >= since:
+                gaps += line.kind == Kind.SERVICE
+                if line.kind != Kind.SERVICE or gaps <= MAX_GAPS:
+                    rows.setdefault(name, []).insert(0, (line, end))
+    return rows, max(0, gaps - MAX_GAPS)
 
 
-def _choose_style(node: str, colours: Mapping[str, int]) -> tuple[str, str]:
-    """Return the label and the CSS class of a bar."""
-    if node == SOME_NODE:
-        return "served", "never"
-    return _GAPS.get(node) or (node, f"n{colours[node]}" if node in colours else "never")
+def _name_rows(line: IncidentLine) -> Sequence[str]:
+    if line.hits_all:
+        return [NETWORK if line.kind == Kind.NETWORK else ALL_NODES]
+    return line.services if line.kind == Kind.SERVICE else line.nodes or [line.subject]
 
 
-def _bar(announcement: Announcement, place: Callable[[float], float], colours: Mapping[str, int]) -> str:
-    """Return an inner SVG, which cuts off a name that is longer than its bar."""
-    (name, colour), left = _choose_style(announcement.node, colours), place(announcement.begin)
-    width = max(0.3, place(announcement.end) - left)
-    title = f"{name} from {_clock(announcement.begin)} to {_clock(announcement.end)} UTC"
-    return (
-        f'<svg role="img" class="{colour}" x="{min(left, 99.7)}%" width="{width:.2f}%">'
-        f'<title>{escape_html(title)}</title><rect width="100%" height="20" rx="4"/>'
-        f'<text x="7" y="14">{escape_html(name) if width >= len(name) else ""}</text></svg>'
-    )
+def _draw_row(
+    name: str, bars: Sequence[Bar], place: Callable[[str], float], today: str, lists: NameLists
+) -> str:
+    shapes, labels = ['<rect class="track" width="100%" height="100%" rx="3"/>'], []
+    for line, end in bars:
+        is_left_exact = line.is_begin_known or line.kind == Kind.CLUSTER  # the latter is a mark at its end
+        is_exact = is_left_exact and line.is_end_known and line.count == 1
+        tone = ("info" if line.is_planned else "bad") + ("" if is_exact else " inexact")
+        left = min(place(line.shown_at), 100 - MIN_WIDTH)
+        width = max(MIN_WIDTH, place(end) - left)
+        shapes.append(f'<rect class="{tone}" x="{left}%" width="{width:.2f}%" height="100%"/>')
+        words = escape_html(", ".join(_describe(line, end, today)))
+        labels.append(f'<a class="{tone}" href="#incident-{escape_html(line.id)}">{words}</a> ')
+    earlier, last = "".join(labels[:-MAX_OPEN]), "".join(labels[-MAX_OPEN:])
+    folded = earlier and collapsible(f"timeline-of-{name}", f"{len(labels) - MAX_OPEN} earlier", earlier)
+    svg = f'<svg aria-hidden="true">{"".join(shapes)}</svg>'
+    style = ' class="service"' if "/" in name else ""
+    return f"<li{style}>{lists.show_name(name)}<div>{svg}{folded}{last}</div></li>"
 
 
-def find_announcements(overview: Overview, now: float) -> dict[str, list[Announcement]]:
-    """Return who served each Service that moved in layer 2, or that was not served, within the last hour.
-
-    The times have whole seconds.  So an announcement or an outage can begin and end at the same time.
-    """
-    rows = _read_moves(overview, now)
-    owners = {service: vip.owner for vip in overview.vips if vip.answering for service in vip.services}
-    for outage in overview.outages:
-        begin, end = _parse(outage.begin), _parse(outage.end) if outage.end else now
-        if end >= now - HOUR and begin <= now:
-            # A Service that has not moved is drawn on its present node for the whole hour.
-            whole_hour = Announcement(owners.get(outage.service) or SOME_NODE, now - HOUR, now)
-            before = rows.get(outage.service) or [whole_hour]
-            gap = Announcement(NO_NODE if outage.is_certain else UNKNOWN, begin, min(end, now))
-            rows[outage.service] = _cut(before, gap)
-    for service, row in rows.items():
-        # No speaker confirms the last bar, so it may have ended at any time.
-        if service not in owners and row[-1].node not in (*_GAPS, SOME_NODE):
-            row[-1] = replace(row[-1], node=f"{row[-1].node}?")
-    # Moves outlive a deleted Service.
-    existing = {service for vip in overview.vips for service in vip.services}
-    return {service: rows[service] for service in sorted(rows.keys() & existing)}
+def _describe(line: IncidentLine, end: str, today: str) -> Iterator[str]:
+    """Yield the parts of a label.  A time that nobody saw is called unknown; the list has its bound."""
+    begin = _clock(line.begin, today) if line.is_begin_known else "unknown"
+    until = "now" if not end else _clock(end, today) if line.is_end_known else "unknown"
+    word = line.cause or line.kind
+    times = begin if begin == until else f"{begin} to {until}"
+    yield f"{times}: {_WORDS.get(word, word.replace('_', ' '))}"
+    if line.count > 1:
+        yield f"{line.count} times"
+    if line.is_planned:
+        yield "planned"
 
 
-def _read_moves(overview: Overview, now: float) -> dict[str, list[Announcement]]:
-    """Return the announcements of each Service that has moved.  Each move ends the previous one."""
-    rows: dict[str, list[Announcement]] = {}
-    for move in reversed(overview.moves):  # the overview has the newest move first
-        at = _parse(move.at)
-        if move.protocol == "layer2" and now - HOUR <= at <= now:
-            row = rows.setdefault(move.service, [])
-            if row:
-                row[-1] = replace(row[-1], end=at)
-            row.append(Announcement(move.node, at, now))
-    return rows
-
-
-def _cut(row: Sequence[Announcement], outage: Announcement) -> list[Announcement]:
-    """Return the announcements in the order of time, with the outage in place of what it overlaps.
-
-    For example, node-1 from 0 to 100 and an outage from 40 to 50 give three bars: node-1, no node, node-1.
-    """
-    begin, end = outage.begin, outage.end
-    before = (replace(bar, end=min(bar.end, begin)) for bar in row if bar.begin < begin or bar.end <= begin)
-    after = (replace(bar, begin=max(bar.begin, end)) for bar in row if bar.end > end)
-    return [*before, outage, *after]
-
-
-def _parse(at: str) -> float:
-    """Return the Unix time; 0 if the text is invalid."""
-    try:
-        return parse_time(at)
-    except ValueError:
-        return 0.0
-
-
-def _clock(at: float) -> str:
-    return format_time(at).partition("T")[2].removesuffix("Z")
+def _clock(at: str, today: str) -> str:
+    return at.removeprefix(f"{today}T").removesuffix("Z").replace("T", " ")

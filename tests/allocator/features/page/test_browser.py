@@ -14,24 +14,25 @@ import pytest
 
 from allocator.features.page import html
 from crier.diagnosis.history import Move
+from crier.diagnosis.incidents import describe_incidents
 from crier.diagnosis.lines import FamilyLine
 from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem, overview
 from crier.kube.model.incidents import Cause, Incident, Kind
 from tests.allocator.features.page.browser import run_in_browser
 from tests.allocator.features.page.builders import overview_with_a_move
-from tests.crier_cli.builders import NODES, cluster
+from tests.crier_cli.builders import AT, NODES, cluster
 
 pytestmark = pytest.mark.system
 LONG: Final = "worker-large-0123456789abcdef.rack-17.frankfurt.example.internal"
 MEASURE: Final = """
 const cut = [];
 for (const each of page.querySelectorAll("details")) each.open = true;
+await sleep(0.1);
 const texts = page.createTreeWalker(page.body, NodeFilter.SHOW_TEXT), range = page.createRange();
 let shown = 0;
 for (let text; (text = texts.nextNode()); ) {
   if (text.parentElement.closest("caption")) continue;  // only for screen readers
-  if (text.parentElement.closest("svg svg")) continue;  // a bar cuts its label off on purpose
   const frame = text.parentElement.closest("svg, section, body").getBoundingClientRect();
   range.selectNode(text);
   const boxes = [...range.getClientRects()];
@@ -50,8 +51,14 @@ def crowded() -> Overview:
     vip = replace(usual.vips[0], address=address, services=(service,), owner=LONG, shares=shares)
     # A pool's entries, assigned and free addresses, and percentage in use.
     family = FamilyLine("IPv6", (f"{address}-{address}",), 3, 2**62, 0.0)
+    services = {f"{service[:-1]}{number}": AT - number for number in range(9)}
+    record = (
+        Incident(kind=Kind.NODE, subject=LONG, begin=AT - 90, services=services),
+        Incident(kind=Kind.SERVICE, cause=Cause.NO_POD, begin=AT - 89, end=AT, services=services),
+    )
     return replace(
         usual,
+        incidents=describe_incidents(record),
         vips=(*usual.vips, vip),
         nodes=(*usual.nodes, replace(usual.nodes[0], name=LONG, error=f"no answer from {address}")),
         pools=(*usual.pools, replace(usual.pools[0], name="p" * 63, families=(family,))),
@@ -183,7 +190,7 @@ def test_a_button_copies_the_command_and_keeps_the_focus(tmp_path):
     ]
 
 
-def test_the_search_finds_each_service_in_the_timeline_the_moves_and_the_problems(tmp_path):
+def test_the_search_finds_each_service_in_the_moves_and_the_problems(tmp_path):
     state = overview(cluster({f"s{number}": (f"10.20.30.{number}",) for number in range(10, 70)}))
     moves = tuple(Move(state.at, vip.services[0], vip.owner, "layer2", "") for vip in state.vips)
     problems = tuple(Problem("error", name, Message("fails")) for name in ("default/s10", "default/s69"))
@@ -191,10 +198,10 @@ def test_the_search_finds_each_service_in_the_timeline_the_moves_and_the_problem
     const field = Object.assign(page.getElementById("filter"), { value: "s69" });
     field.dispatchEvent(new Event("input"));
     const count = (css) => [...page.querySelectorAll(css)].filter((x) => x.checkVisibility()).length;
-    return [".timeline li", ".moves tbody tr", ".problems li"].map(count);
+    return [".moves tbody tr", ".problems li"].map(count);
     """
     page = html.page(replace(state, moves=moves, problems=problems), "1")
-    assert run_in_browser(page, script, tmp_path) == [1, 1, 1]
+    assert run_in_browser(page, script, tmp_path) == [1, 1]
 
 
 def test_a_row_stays_in_view_when_its_health_changes(tmp_path):
@@ -241,38 +248,3 @@ def test_the_search_ignores_reasons_says_what_it_hides_and_closes_its_groups(tmp
     """
     page = html.page(replace(state, moves=moves, problems=(Problem("error", "x", Message("fails")),)), "1")
     assert run_in_browser(page, script, tmp_path) == [[0, 1], [1, 1], [0, 0], 0]
-
-
-def test_incidents_show_their_texts_as_text_and_a_gap_for_each_service_that_exists(tmp_path):
-    state = cluster({"web": ("10.20.30.1",), "six": ("2001:db8::1",)})
-    services = dict.fromkeys(("default/web", "default/six", "default/deleted"), state.read_at - 30)
-    times = {"begin": state.read_at - 90, "end": state.read_at - 30}
-    record = (
-        Incident(kind=Kind.SERVICE, cause=Cause.NO_POD, services=services, **times),
-        Incident(kind=Kind.BGP, subject="tor", nodes={"iris1": 1.0}, detail="<b>expired</b>", **times),
-    )
-    script = """
-    const read = (css) => [...page.querySelectorAll(css)].map((x) => x.textContent);
-    const gaps = [...page.querySelectorAll(".timeline .nobody")];
-    const widths = gaps.map((x) => parseFloat(x.getAttribute("width")));
-    return [read(".incidents").join(), read(".timeline li > span"), read(".legend").join(), widths];
-    """
-    page = html.page(overview(replace(state, incidents=record)), "1")
-    text, rows, legend, widths = run_in_browser(page, script, tmp_path)
-    assert "default/deleted" in text
-    assert "Reason: <b>expired</b>" in text
-    assert (rows, "not served" in legend) == (["default/six", "default/web"], True)
-    assert [round(each) for each in widths] == [61, 61]  # the axis begins shortly before the gap
-
-
-def test_a_service_with_only_bgp_is_drawn_as_served_around_its_gap(tmp_path):
-    state = cluster()
-    begin, end = state.read_at - 90, state.read_at - 30
-    gap = Incident(kind=Kind.SERVICE, cause=Cause.NO_POD, begin=begin, end=end, services={"default/web": end})
-    summary = overview(replace(state, incidents=(gap,)))
-    routed = replace(summary.vips[0], owner="", answering=(), protocols=("bgp",), bgp_nodes=NODES)
-    script = """
-    return [...page.querySelectorAll(".timeline title")].map((x) => x.textContent.split(" from")[0]);
-    """
-    page = html.page(replace(summary, vips=(routed,)), "1")
-    assert run_in_browser(page, script, tmp_path) == ["served", "not served", "served"]

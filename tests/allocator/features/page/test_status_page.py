@@ -20,16 +20,16 @@ from html.parser import HTMLParser
 from typing import Any
 from unittest.mock import AsyncMock
 
+import msgspec
 import pytest
 import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from allocator.features.page import html
+from allocator.features.page import html, timeline
 from allocator.features.page.serve import OPTIONS, StatusPage
-from allocator.features.page.timeline import draw, find_announcements
 from crier.diagnosis.history import Move
-from crier.diagnosis.incidents import Outage
+from crier.diagnosis.incidents import describe_incidents
 from crier.diagnosis.lines import PoolLine
 from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem, overview
@@ -42,10 +42,12 @@ from crier.inspect.reader import ClusterReader
 from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube import resources
 from crier.kube.client import Api
+from crier.kube.model.incidents import Incident, Kind
 from crier.kube.model.service import Service
 from crier.kube.model.timestamps import format_time
 from crier.ops.http.server import REQUEST_TIMEOUT
 from tests.allocator.features.page.builders import overview_with_a_move
+from tests.allocator.features.page.nights import SERVICES, gap, silence, summarize
 from tests.crier_cli.builders import AT, NODES, change_documents, change_vips, cluster, pod
 from tests.speaker.controlplane.builders import service
 from tests.speaker.controlplane.lab import open_cluster
@@ -127,8 +129,7 @@ def test_the_page_is_accessible() -> None:
     assert sum(1 for _ in parsed_page.all("caption")) == tables
     assert all(cell.get("scope") == "col" for cell in parsed_page.all("th"))
     assert all(meter["aria-label"] for meter in parsed_page.all("meter"))
-    bars = [item for item in parsed_page.all("svg") if item.get("role") == "img"]
-    assert len(bars) == len(list(parsed_page.all("title"))) - 1 == 2, "each bar has a name"
+    assert all(drawing["aria-hidden"] for drawing in parsed_page.all("svg")), "its labels say the same"
     assert sum(1 for _ in parsed_page.all("h1")) == 1
 
 
@@ -186,9 +187,13 @@ def with_texts(usual: Overview, one: str, two: str, three: str) -> Overview:
     moves = (Move("2027-01-15T07:55:00Z", f"x{one}", "iris1", "layer2", ""),)
     nodes = tuple(replace(node, error=f"!{two}", speaker=three) for node in usual.nodes)
     problem = Problem("error", one, Message(two, [f"a{one}"], [three]))
-    return replace(
-        usual, vips=(vip,), pools=(pool,), moves=moves, nodes=nodes, problems=(problem,), namespace=three
+    services = {f"x/{number}{two}": 0.0 for number in range(5)}
+    incident = Incident(
+        id=f"x{one}", kind=Kind.BGP, subject=one, begin=AT, detail=f"!{three}", services=services
     )
+    incidents = describe_incidents([msgspec.structs.replace(incident, nodes={"iris1": 0.0}, cause=three)])
+    usual = replace(usual, incidents=incidents, namespace=three)
+    return replace(usual, vips=(vip,), pools=(pool,), moves=moves, nodes=nodes, problems=(problem,))
 
 
 def colours(mode: str) -> dict[str, str]:
@@ -208,43 +213,15 @@ def luminance(colour: str) -> float:
 
 @pytest.mark.parametrize("mode", ["light", "dark"])
 def test_all_text_has_enough_contrast(mode: str) -> None:
-    """WCAG 2.2 AA requires 4.5 to 1 for text, also for the white names in the timeline's bars."""
+    """WCAG 2.2 AA requires 4.5 to 1 for text."""
     found = colours("light") | colours(mode)  # the dark one says what is different
     pairs = [(text, ground) for text in ("ink", "soft", "accent") for ground in ("ground", "card")]
     pairs += [(tone, f"{tone}-back") for tone in ("good", "warn", "bad", "info")] + [("soft", "track")]
     shades = [(found[text], found[ground]) for text, ground in pairs]
-    shades += [("#ffffff", found[f"n{number}"]) for number in range(html.PALETTE)]  # the nodes' colours
     for one, other in shades:
         brighter, darker = sorted((luminance(one), luminance(other)), reverse=True)
         ratio = (brighter + 0.05) / (darker + 0.05)
         assert ratio >= 4.5, (mode, one, other, round(ratio, 2))
-
-
-def test_the_timeline_shows_every_announcement() -> None:
-    summary = overview_with_a_move()
-    now = 1_800_000_000.0
-    (row,) = find_announcements(summary, now).values()
-    assert [item.end - item.begin for item in row] == [300.0, 300.0]  # from 07:50 and from 07:55
-    assert row[-1].end == now
-    drawn = draw(summary, {})  # {}: the nodes' colours
-    assert re.findall('x="([0-9.]+)%" width="([0-9.]+)%"', drawn) == [("9.09", "45.46"), ("54.55", "45.45")]
-    assert "<svg" not in draw(replace(summary, moves=()), {})
-
-
-def test_the_timeline_folds_the_services_that_changed_least_recently() -> None:
-    summary = overview(cluster({f"s{number}": (f"10.20.30.{number}",) for number in range(1, 51)}))
-    moves = tuple(Move(summary.at, vip.services[0], vip.owner, "layer2", "") for vip in summary.vips)
-    old = replace(moves[0], at=format_time(cluster().read_at - 60))
-    shown, folded = draw(replace(summary, moves=(*moves[1:], old)), {}).split("<summary>30 more")
-    assert (shown.count("<li>"), folded.count("<li>")) == (20, 30)
-    assert f">{old.service}<" in folded
-
-
-def test_the_timeline_draws_no_owner_that_no_speaker_confirms() -> None:
-    summary = overview_with_a_move()
-    silent = replace(summary, vips=(replace(summary.vips[0], answering=()),))
-    (row,) = find_announcements(silent, 1_800_000_000.0).values()
-    assert row[-1].node == f"{summary.vips[0].owner}?"
 
 
 @pytest.mark.parametrize(("doubt", "words"), [("cordoned", "it is cordoned"), ("flapping", "keeps failing")])
@@ -292,24 +269,10 @@ def test_a_node_that_gossip_has_forgotten_is_unreachable() -> None:
     assert '"tag bad">unreachable<' in html.page(replace(summary, nodes=nodes), "1")
 
 
-def test_the_timeline_shows_when_no_node_served() -> None:
-    summary = overview_with_a_move()
-    now = 1_800_000_000.0
-
-    def minutes_per_node(begin: str, end: str) -> list[tuple[str, float]]:
-        """Return the timeline with an outage between these minutes after 07:00; "" is no node, or no end."""
-        outage = Outage("default/web", f"2027-01-15T07:{begin}:00Z", end and f"2027-01-15T07:{end}:00Z", "")
-        (announcements,) = find_announcements(replace(summary, outages=(outage,)), now).values()
-        return [(each.node, (each.end - each.begin) / 60) for each in announcements]
-
-    owner = summary.moves[0].node  # the node to which the VIP came at 07:55
-    assert minutes_per_node("52", "55") == [("iris1", 2), ("", 3), (owner, 5)]
-    assert minutes_per_node("57", "58") == [("iris1", 5), (owner, 2), ("", 1), (owner, 2)]
-    assert minutes_per_node("58", "") == [("iris1", 5), (owner, 3), ("", 2)]
-    still = replace(summary, moves=(), outages=(Outage("default/web", "2027-01-15T07:59:00Z", "", ""),))
-    (announcements,) = find_announcements(still, now).values()
-    assert [each.node for each in announcements] == [summary.vips[0].owner, ""]
-    assert "not served" in draw(still, {})
+def test_a_second_owner_is_not_shown_as_a_move() -> None:
+    move = Move(format_time(AT), "default/web", "iris1", "layer2", "iris1", "iris2 announced it", "iris2")
+    words = " ".join(Reader(html.page(replace(overview(cluster()), moves=(move,)), "1")).words)
+    assert "default/web – stayed on  iris1 iris2 announced it" in words
 
 
 def test_many_vips_are_in_groups() -> None:
@@ -512,3 +475,19 @@ def test_the_page_says_why_the_owner_has_the_vip() -> None:
     state = change_vips(cluster(), lambda *_: {"reason": "waits", "reason_until": 1_800_000_060})
     words = "".join(Reader(html.page(overview(state), "1")).words)
     assert "while a preferred node must wait (until 2027-01-15T08:01:00Z)" in words
+
+
+def test_a_list_of_services_that_repeats_each_night_is_sent_once() -> None:
+    nights = summarize(*(silence("iris2", 86_400 * night, 8) for night in range(1, 31)))
+    once = summarize(silence("iris2", 86_400, 8))
+    assert len(nights.incidents) == 30
+    assert html.page(nights, "1").count("default/s53") == html.page(once, "1").count("default/s53")
+
+
+def test_many_gaps_push_only_older_gaps_out_of_the_timeline(monkeypatch) -> None:
+    monkeypatch.setattr(timeline, "MAX_GAPS", len(SERVICES))
+    gaps = (gap(ago, dict.fromkeys(SERVICES, 5)) for ago in (120, 60))
+    page = html.page(summarize(silence("iris2", 600, 8), *gaps), "1")
+    assert (page.count("07:59:05: no ready pod"), page.count("07:58:05: no ready pod")) == (44, 0)
+    assert "07:50:08: paused" in page
+    assert "44 older gaps are only in the list" in page
