@@ -34,6 +34,8 @@ MIN_SILENCE: Final = 1.0
 MAX_DETECTION_TIME: Final = 1.5
 MAX_HANG_DETECTION_TIME: Final = 6.0
 """Seconds after a node's last reply within which this speaker notices its silence, unless it is blind."""
+ROLL_CALL_TIME: Final = 3.0
+"""Seconds after the loss of all peers within which the roll call says that this speaker is cut off."""
 SETTLE_TIME: Final = 5.0
 """Seconds after a return within which peers are heard again, and the features have counted connections."""
 READY_TIME: Final = 120.0
@@ -177,7 +179,8 @@ class Silences:
         )
         is_blind, outage = side is OwnSide.CUT_OFF or is_alone, self._outage
         young = [each for each in self._silences.values() if now < each.noticed_at + SETTLE_TIME]
-        if is_blind and (outage is None or outage.end < now - 2 * MAX_DETECTION_TIME):
+        is_confirmed = outage is not None and self._me in outage.shared
+        if is_blind and (outage is None or outage.end < now - (0 if is_confirmed else ROLL_CALL_TIME)):
             if outage is not None:
                 self._judge_outage(outage, now)
             self._outage = outage = self._begin_outage(young, now)

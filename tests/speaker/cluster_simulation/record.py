@@ -30,8 +30,8 @@ from tests.speaker.cluster_simulation.world import World
 
 SLACK: Final = 1.1
 """Seconds by which a stated time may be wrong.  The truth is sampled twice a second."""
-HANG_SLACK: Final = 2.0
-"""The same for the start of a hang, which only gossip's timeout shows."""
+WIDE_SLACK: Final = 2.0
+"""The same for the start of a hang or of an outage of the network, which only timeouts show."""
 RETURN_TIME: Final = 4.0
 """Seconds that the speakers may need to hear each other again.  Faults that are closer are one episode."""
 SURE_TIME: Final = 4.0
@@ -242,7 +242,7 @@ class RecordKeeper:
             faults = [
                 (span, SURE_TIME, SLACK) for span in truth.find(["no kubelet", "paused", "apart"], name)
             ]
-            faults += ((span, SURE_HANG_TIME, HANG_SLACK) for span in truth.find(["frozen"], name))
+            faults += ((span, SURE_HANG_TIME, WIDE_SLACK) for span in truth.find(["frozen"], name))
             for span, shortest, delay in faults:
                 was_running = not truth.held(["no speaker"], name, span.begin - WRITE_TIME, span.begin - 0.01)
                 is_required = span.end - span.begin >= shortest and was_running and is_watched(span, name)
@@ -295,7 +295,8 @@ def _check_times(entry: Incident, end: float, faults: Iterable[Span]) -> str:
     overlapping = [each for each in faults if each.begin <= end and entry.begin <= each.end + RETURN_TIME]
     if not overlapping:
         return "nothing has failed then"
-    if not entry.is_begin_unknown and entry.begin < overlapping[0].begin - SLACK:
+    slack = WIDE_SLACK if entry.kind == Kind.NETWORK else SLACK
+    if not entry.is_begin_unknown and entry.begin < overlapping[0].begin - slack:
         return f"the fault began only at {overlapping[0].begin:.1f}"
     if not entry.is_end_unknown and end > overlapping[-1].end + RETURN_TIME:
         return f"the fault was over at {overlapping[-1].end:.1f}"
