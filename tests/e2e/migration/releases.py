@@ -13,7 +13,7 @@ import pytest
 from lab.cluster import CONTROLLER_FLAGS, Programs
 
 ROOT: Final = Path(__file__).parents[3]
-RELEASES: Final = ("205437c",)
+RELEASES: Final = ("264cb15",)
 """The versions from which users may update, oldest first.  Add the tag of each release."""
 
 
