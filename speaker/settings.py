@@ -235,7 +235,7 @@ class Settings(CommonSettings):
     early_resets_in_cluster: bool = flags.switch(
         "--early-resets-in-cluster",
         env="CRIER_EARLY_RESETS_IN_CLUSTER",
-        help="end open flows to ClusterIPs, and those of ingress controllers to pods without a substitute,"
+        help="end open flows to ClusterIPs, and those of ingress controllers to irreplaceable pods,"
         " after --connection-wait; false: once Kubernetes drops the pod",
     )
     metallb_election: bool = flags.switch(

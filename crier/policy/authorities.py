@@ -17,7 +17,7 @@ class Target(Enum):
     VIP = "VIPs"
     BACKEND = "the backends of proxies"
     CLUSTER_IP = "ClusterIPs"
-    UNIQUE_BACKEND = "backends without a substitute"
+    UNIQUE_BACKEND = "irreplaceable backends"
     """For example a pod that a headless Service lists, because its name means that very pod."""
 
 

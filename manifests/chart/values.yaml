@@ -207,7 +207,7 @@ speaker:
   avoidDeadNodes: true
   # do that also for ClusterIPs and for the backends of ingress controllers; false: only for VIPs; null: true, except with loadBalancerClass
   avoidDeadNodesInCluster: null
-  # end open flows to ClusterIPs, and those of ingress controllers to pods without a substitute, after connectionWait;
+  # end open flows to ClusterIPs, and those of ingress controllers to irreplaceable pods, after connectionWait;
   # false: once Kubernetes drops the pod
   earlyResetsInCluster: false
   # target for the time from a node's failure until others take its VIPs, 10ms to 10s; below 100ms it needs keepConnections
