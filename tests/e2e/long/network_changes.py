@@ -184,6 +184,7 @@ class Soak:
 
     def _connect_second_lan(self) -> None:
         lan = self.cluster.lan
+        lan.limit_frames()
         netns.ip(lan.switch, "link add second type bridge", "link set second up")
         for number, host in enumerate([*lan.nodes.values(), lan.client], 1):
             port = f"second-{host.name}"
