@@ -386,6 +386,7 @@ class DataPlaneCore:
         return self.desired.node_count > LARGE
 
     def handle_gossip_open(self, now: float) -> Effects:
+        self.own.has_left_peers = self.peers.is_disabled = False
         timeout = LARGE_JOIN_TIMEOUT if self._has_many_nodes else JOIN_TIMEOUT
         if self.desired.node_count == 1:
             timeout = 0.0
@@ -470,7 +471,12 @@ class DataPlaneCore:
 
     def set_node_addresses(self, addresses: Mapping[str, str], now: float) -> Effects:
         """Apply the node's own IP addresses.  `addresses`: the interface of each."""
-        self.own.addresses = addresses
+        own = self.own
+        if own.gossip_address in addresses:
+            own.has_left_peers = False
+        elif own.gossip_address in own.addresses and self.desired.node_count > 1:
+            own.has_left_peers = not self.peers.view.is_alone
+        own.addresses = addresses
         self.peers.own_addresses = frozenset(map(ip_to_bytes, addresses))
         yield from self._emit(self.ownership.update_node_addresses(addresses, now), now)
         yield Snapshot.ADDRESSES
@@ -479,6 +485,9 @@ class DataPlaneCore:
         self.own.interfaces = self.peers.interfaces = interfaces
         gateways = filter(interfaces.find_gateway_interfaces, interfaces.default_gateways)
         self.absences.roll_call.set_gateways(tuple(gateways))
+        if self.peers.is_disabled != self.own.is_stranded:
+            self.peers.is_disabled = self.own.is_stranded
+            yield from self._refresh_peers(now)
         yield from self._publish_metadata(now)
         yield from self._emit(self.ownership.update_subnets(interfaces.subnets, now), now)
 

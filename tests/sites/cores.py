@@ -34,6 +34,7 @@ from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.pauses import Pauses
 from speaker.dataplane.peers.takeover_wait import TakeoverWait
 from speaker.dataplane.peers.view import PeerView
+from speaker.ipc.availability import ALL_BUT
 from speaker.ipc.messages import InterfaceSubnet, NodeAddresses
 from tests.speaker.controlplane import builders
 
@@ -183,6 +184,8 @@ class Cores:
             failed = {
                 name: each.list_failed_networks(is_only_node=is_only_node) for name, each in speakers.items()
             }
+            if number and partition[0].main.is_plugged:  # `OwnState.is_stranded`
+                failed |= {name: frozenset({ALL_BUT}) for name in speakers if len(self.speakers) > 1}
             missing = {
                 (name, vip.network_id)
                 for name, each in speakers.items()

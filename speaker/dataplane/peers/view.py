@@ -118,6 +118,8 @@ class Peers:
         """Nodes that leave the cluster.  They lose their VIPs as soon as their speaker is down."""
         self.quorum = 0
         """The quorum: this speaker responds for no VIP while it reaches fewer nodes, including its own."""
+        self.is_disabled = False
+        """True if this speaker must respond for no VIP, because the peers serve better without it."""
         self.interfaces = LinkState()
         self.own_link_hiccups: frozenset[int] = frozenset()
         self.flapping = FlappingNodes()
@@ -351,7 +353,7 @@ class Peers:
         if self.own_link_hiccups:  # `^` also suits a list that `ALL_BUT` inverts
             unable[self._me] = unable.get(self._me, frozenset()) ^ self.own_link_hiccups
         connectivity = Connectivity.count(self._crier_speakers.keys() | {self._me}, running.union(away))
-        if connectivity.reached < self.quorum:
+        if connectivity.reached < self.quorum or self.is_disabled:
             # The majority takes this node's VIPs over.  If this speaker kept responding, that would be a
             # split brain.  `ALL_BUT` alone in the set means that no interface works in any network.
             unable[self._me] = frozenset({ALL_BUT})
