@@ -51,10 +51,18 @@ async def show(command: Command) -> Exit:
     names = {about, about.rpartition("/")[2], *keys}
     described = describe_incidents(record, keys[0] if len(keys) == 1 else "")
     lines = [each for each in reversed(described) if not each.end or each.end >= since]
-    shown = [each for each in lines if not about or each.id == about or any(map(each.concerns, names))]
-    is_node = any(not names.isdisjoint(each.nodes) for each in described)
+    shown = [
+        each
+        for each in lines
+        if not about or about in (each.id, each.part_of) or any(map(each.concerns, names))
+    ]
+    is_no_service = any(not names.isdisjoint((each.id, *each.nodes)) for each in described)
     ids = {each.id for each in shown}
-    unknown = [each for each in lines if each.id not in ids and not is_node and each.may_concern(about)]
+    unknown = [
+        each
+        for each in lines
+        if each.id not in ids and not is_no_service and any(map(each.may_concern, keys or [about]))
+    ]
     if command.options.json:
         command.print_document("History", History(shown, [each.id for each in unknown]))
     elif shown or unknown:

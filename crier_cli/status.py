@@ -56,8 +56,8 @@ def render(command: Command, summary: Overview, *, everything: bool = False) -> 
     hidden += _render_nodes(command, summary, everything=everything)
     _render_programs(command, summary, everything=everything)
     hidden += _render_addresses(command, summary, everything=everything)
-    if summary.incidents:
-        command.say(f"Last incident: {summary.incidents[0]}. `crier history` has more.")
+    if last := next((each for each in summary.incidents if not each.part_of), None):
+        command.say(f"Last incident: {last}. `crier history` has more.")
     if summary.unasked_note:
         command.out.say(summary.unasked_note, wrap=True)
     if hidden:

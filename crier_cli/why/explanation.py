@@ -12,7 +12,7 @@ from typing import Final, Literal
 
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.history import Move
-from crier.diagnosis.incidents import IncidentLine
+from crier.diagnosis.incidents import IncidentLine, group_repetitions
 from crier.diagnosis.message import Message
 from crier.diagnosis.scales import Grade, State, Verdict
 from crier.diagnosis.step_names import StepName
@@ -234,8 +234,14 @@ def render_all(command: Command, explanation: Explanation) -> None:
 
 
 def _render_last_incident(command: Command, explanation: Explanation) -> None:
-    for incident in explanation.incidents[:1]:
+    """Print the newest incident, with what it has cost this Service."""
+    for incident, *_ in group_repetitions(explanation.incidents)[:1]:
+        parts = [each for each in reversed(explanation.incidents) if each.part_of == incident.id]
         command.out.say(f"Last incident: {incident}", wrap=True)
+        for part in parts:
+            command.out.say(str(part), indent=4)
+        if resets := sum(each.resets.get(explanation.service, 0) for each in (incident, *parts)):
+            command.out.say(f"Connections to this Service that Crier reset: {resets:,}.", indent=4)
 
 
 def _render_verdict(command: Command, explanation: Explanation) -> None:

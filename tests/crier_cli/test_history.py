@@ -7,13 +7,13 @@ from contextlib import contextmanager
 
 import pytest
 
-from crier.kube.model.incidents import ANNOTATION, RECORD_LEASE, Cause, Incident, Kind, encode
+from crier.kube.model.incidents import ANNOTATION, RECORD_LEASE, Cause, Connections, Incident, Kind, encode
 from crier.kube.model.node_facts import LABEL, LABEL_VALUE
 from crier_cli.common.command import CliError
 from crier_cli.common.exit_status import Exit
 from crier_cli.history import read_since
 from lab.node.kubelet import SYSTEM
-from tests.crier_cli.command import crier_json
+from tests.crier_cli.command import crier, crier_json
 
 LEASES = f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases"
 
@@ -66,3 +66,30 @@ def test_since_is_a_duration_or_a_time(text):
 def test_since_says_what_it_needs():
     with pytest.raises(CliError, match="such as 12h"):
         read_since("yesterday", 0.0)
+
+
+def test_history_groups_repetitions_and_prints_gaps_under_their_incident(stage):
+    pauses = [
+        Incident(kind=Kind.NODE, subject="iris1", cause=Cause.PAUSE, begin=at, end=at + 2)
+        for at in (60, 120, 180)
+    ]
+    death = Incident(
+        kind=Kind.NODE,
+        subject="iris2",
+        begin=3600,
+        services={"x/db": 0.0, "x/web": 0.0},
+        moved=("x/web",),
+        resets={"w": {"x/db": Connections(reset=4)}},
+    )
+    gap = Incident(
+        kind=Kind.SERVICE, cause=Cause.NO_POD, begin=3601, end=3650, services={"x/db": 3610, "x/web": 3650}
+    )
+    with store(stage, [*pauses, death, gap]):
+        grouped, listed, of_db = (
+            crier(stage.kubeconfig, "history", *each).stdout for each in ((), ["--all"], ["db"])
+        )
+    assert (grouped.count("iris1 paused"), listed.count("iris1 paused")) == (1, 3)
+    assert "the last of 3 such incidents since 1970-01-01 00:01:00 UTC" in grouped
+    assert "    Address moved: x/web.\n    Had a pod there: x/db.\n    Reset: x/db (4).\n" in grouped
+    assert "    1970-01-01 01:00:01 UTC, x/db had no ready pod on a living node for 9.0 s" in of_db
+    assert "x/web" not in of_db

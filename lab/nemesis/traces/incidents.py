@@ -26,8 +26,9 @@ def count_episodes(cluster: TrialCluster) -> Episodes:
     lease = cluster.kubelet.api.get(resources.LEASES.path(SYSTEM, RECORD_LEASE))
     episodes: Episodes = Counter()
     for incident in IncidentLease.decode(json.dumps(lease).encode()).incidents if lease else ():
-        if incident.kind != Kind.CLUSTER:  # all speakers are restarted together between two trials
-            episodes[incident.kind, incident.subject] += incident.count
+        # All speakers are restarted together between two trials, and the traces judge the resets.
+        if incident.kind not in (Kind.CLUSTER, Kind.CONNECTIONS):
+            episodes[incident.kind, incident.subject] += 1
     return episodes
 
 
