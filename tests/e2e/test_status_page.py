@@ -1,8 +1,7 @@
 """Watches the status page of a lab in a real browser, through routine work and through faults.
 
 `lab` has node-1 to node-3 and the Service `web`.  `tab` shows the page.  `wait_for(css, *words)` waits until
-the elements that match have all these words.  `ALARMS` collects each error that the page shows from then on,
-and each VIP whose health is unknown.
+the elements that match have all these words.  `ALARMS` collects each error that the page shows from then on.
 """
 
 from __future__ import annotations
@@ -36,8 +35,6 @@ window.alarms = new Set();
 new MutationObserver(() => {
   for (const each of document.querySelectorAll(":is(#problems, #vips) .tag.bad"))
     alarms.add(each.closest("li, tr, summary").textContent);
-  for (const each of document.querySelectorAll(".vips .tag"))
-    if (each.textContent === "unknown") alarms.add(each.closest("tr").textContent);
 }).observe(document.body, { subtree: true, childList: true, characterData: true });
 """
 

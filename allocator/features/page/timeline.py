@@ -29,7 +29,7 @@ MAX_OPEN: Final = 12
 MAX_GAPS: Final = 2000
 """Number of bars in the rows of Services.  Hundreds of Services can lose their pods every few seconds."""
 MAX_TICKS: Final = 4
-STEPS: Final = (20, 60, 120, 300, 600, 900)
+STEPS: Final = (20, 30, 60, 120, 300, 600, 900)
 """The possible intervals between two ticks of the time axis, in seconds."""
 NETWORK, ALL_NODES = "the network", "all nodes"
 """The names of two rows.  No node can have them, because of the space."""
