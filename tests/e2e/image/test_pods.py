@@ -87,7 +87,12 @@ def check_page(text: str, wanted: Mapping[str, tuple[str, tuple[str, ...]]]) -> 
     assert promtool("check", "metrics", stdin=text).returncode in (0, 3)
 
 
-IDLE = ("metallb_bgp_", "crier_speaker_api_errors_total", "crier_speaker_client_failures_total")
+IDLE = (
+    "metallb_bgp_",
+    "crier_speaker_api_errors_total",
+    "crier_speaker_client_failures_total",
+    "crier_speaker_failover_seconds_count",
+)
 """Metrics that have no data without BGP and without a fault."""
 STARVED = ("crier_speaker_dataplane_loop_late_p99_seconds", "crier_speaker_gossip_health_score")
 """Metrics of alerts about an overloaded machine, which may fire on a busy test machine."""
@@ -100,7 +105,7 @@ def check_dashboard(pages: Mapping[str, str], directory: Path) -> None:
     empty = {
         name
         for name, each in asked.items()
-        if name not in ALERTS and not name.startswith("port:")  # recording rules do not run here
+        if name not in ALERTS
         if not counts[each] and not any(idle in each for idle in IDLE)
     }
     assert not empty, f"panels without data: {empty}"
