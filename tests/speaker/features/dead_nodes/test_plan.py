@@ -38,6 +38,7 @@ def test_new_flows_go_to_the_pods_of_the_other_nodes():
     assert backends(planned) == ["10.0.1.1 8080", "10.0.2.2 8080"]
     assert planned.detours[frontend()].avoided == {ip_address("10.0.3.3").packed}
     assert (planned.nodes, planned.services) == ({"node-3"}, {"default/web"})
+    assert planned.owners == dict.fromkeys(planned.detours, "default/web")
 
 
 @pytest.mark.parametrize(

@@ -47,7 +47,9 @@ def test_a_connection_that_ipvs_translates_is_closed_but_not_one_that_only_passe
 
     with run_directory.create() as run:
         netns.add(node := run.netns("node"))
-        assert [each.original.source_port for each in netns.inside(node, find).entries] == [40001]
+        found = netns.inside(node, find)
+        assert [each.original.source_port for each in found.entries] == [40001]
+        assert list(found.count_by_port().values()) == [1]
 
 
 @pytest.mark.parametrize(
