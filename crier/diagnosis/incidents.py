@@ -213,7 +213,7 @@ def group_repetitions(lines: Sequence[IncidentLine]) -> list[list[IncidentLine]]
     latest: dict[object, list[IncidentLine]] = {}
     for line in (each for each in lines if each.part_of not in ids):
         stands_alone = not line.end or line.hits_all or line.connections_reset or line.id in parents
-        key = line.id if stands_alone else (line.kind, line.cause, line.subject or line.services)
+        key = line.id if stands_alone else (line.kind, line.cause, line.subject, line.nodes or line.services)
         group = latest.get(key)
         if group is None or abs(parse_time(line.begin) - parse_time(group[-1].begin)) > REPETITION_TIME:
             groups.append(group := [])
