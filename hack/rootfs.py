@@ -50,7 +50,7 @@ OPTIMIZED: Final = (
 
 DEBIAN: Final = (
     "base-files", "netbase", "libc6", "libgcc-s1", "libssl3t64", "openssl-provider-legacy", "zlib1g",
-    "libzstd1", "libffi8", "libbpf1", "libelf1t64", "libstdc++6", "gcc-14-base",
+    "liblzma5", "libzstd1", "libffi8", "libbpf1", "libelf1t64", "libstdc++6", "gcc-14-base",
 )  # fmt: skip
 """Debian packages in the image: libbpf, and the libraries that it, Python and the wheels link to (ldd).
 gcc-14-base has the licence of libgcc and libstdc++."""
@@ -72,7 +72,7 @@ UNUSED: Final = (
         for name in ("_curses", "_elementtree", "_sqlite3", "_tkinter", "pyexpat", "readline")
     ),
     # optional modules that would only take memory: `shutil`, `urllib3` and `uuid` import them if they can
-    *(f"{STDLIB}/lib-dynload/{name}.*" for name in ("_bz2", "_lzma", "_uuid", "_zstd")),
+    *(f"{STDLIB}/lib-dynload/{name}.*" for name in ("_bz2", "_uuid", "_zstd")),
     # the official client, except its configuration and its REST layer (crier/kube/official_client.py)
     f"{SITE}/kubernetes/aio", f"{SITE}/kubernetes/client/api", f"{SITE}/kubernetes/client/apis",
     f"{SITE}/kubernetes/client/models",
