@@ -51,6 +51,8 @@ jobs:
           key: go-programs-${{ hashFiles('**/*.go', '**/*.mod', 'lab/comparison/metallb.py', 'tests/manifests/helm.py') }}
           restore-keys: go-programs-
       - run: ${{ matrix.command }}
+        env:
+          CI_BASE: ${{ github.ref == 'refs/heads/main' && github.event.before || '' }} # a push can have several commits
   command:
     name: the command on ${{ matrix.system }}
     strategy:

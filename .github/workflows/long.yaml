@@ -1,10 +1,11 @@
 # Runs the tests that are too slow for each pull request, and looks for faults that the fixed seeds miss.
-# The log prints each seed that fails.
+# The log prints each seed that fails. The release workflow calls it, too.
 name: long tests
 on:
   schedule:
     - cron: "17 3 * * 1"
   workflow_dispatch:
+  workflow_call:
 permissions:
   contents: read
 jobs:

@@ -9,6 +9,10 @@ jobs:
     uses: ./.github/workflows/ci.yaml
     permissions:
       contents: read
+  test-long:
+    uses: ./.github/workflows/long.yaml
+    permissions:
+      contents: read
   build:
     runs-on: ubuntu-latest
     container: python:3.14-trixie
@@ -26,7 +30,7 @@ jobs:
           name: release
           path: dist
   publish:
-    needs: [test, build]
+    needs: [test, test-long, build]
     runs-on: ubuntu-latest
     permissions:
       artifact-metadata: write

@@ -21,6 +21,12 @@ def test_the_container_has_a_go_that_the_setup_accepts_and_may_fetch_a_newer_one
     assert container["env"]["GOTOOLCHAIN"] == "auto"
 
 
+def test_a_release_is_published_only_after_all_tests():
+    jobs = read_jobs("release")
+    called = {jobs[name].get("uses") for name in jobs["publish"]["needs"]}
+    assert {"./.github/workflows/ci.yaml", "./.github/workflows/long.yaml"} <= called
+
+
 def plan_long_tests(command):
     """Return the parts and the arguments of pytest for a `make test-long`."""
     dry_run = [*shlex.split(command), "--dry-run", "--no-print-directory"]
