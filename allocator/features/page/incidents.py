@@ -1,4 +1,8 @@
-"""Shows the record of incidents as a list: each with its gaps, and with all that it has hit."""
+"""Shows the record of incidents as a list: each with its gaps, and with all that it has hit.
+
+A search never hides an outage of everything, nor an incident whose lists are cut.  An address stands for the
+Services that have it now.
+"""
 
 from __future__ import annotations
 

@@ -11,6 +11,9 @@ configuration, so nodes that begin together may all wait, and each wait has a li
 A wait never takes a route away that serves.  A router may have such routes from an earlier session (graceful
 restart) or control plane (FRR).  So kube-proxy counts only if it cannot have any, and the other waits delay
 the end-of-RIB, at which it would remove them.  FRR cannot delay that, so it waits only after a boot.
+
+A file in `--state-dir` tells a restart from a boot.  Without that volume, only BGPPeers without graceful
+restart wait for kube-proxy.
 """
 
 from __future__ import annotations

@@ -18,6 +18,11 @@ The VIP stays on node-2 instead, and the annotation follows, if node-1
 3 to 5 do not apply if node-1 has all pods of the Service, and 4 and 5 not after an outage of this speaker.
 
 Each speaker keeps one entry for each missing node, and sends nothing.  A false alarm costs two moves.
+
+A VIP returns only to the node in its annotation, so not in the first 3 s after another move.  Neither move of
+a pause is among the five that a Service remembers: only their Events show them.
+
+After a real death, the mark of a temporary takeover costs one more write to the API for each Service.
 """
 
 from __future__ import annotations

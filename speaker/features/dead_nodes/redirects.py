@@ -6,6 +6,9 @@ mean exactly the pod that they name, and are never redirected.  So may a proxy, 
 the pod a name: such a pod has an *identity*, and no substitute.
 
 A dead pod has one substitute, the same on all nodes, so that a user with a sticky cookie changes pods once.
+
+When Kubernetes has dropped the dead pod, its redirected connections may finish.  They are reset if its
+address is ready in a Service again, and when the speaker stops.
 """
 
 from __future__ import annotations

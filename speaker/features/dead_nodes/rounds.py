@@ -1,6 +1,8 @@
 """Decides when to search conntrack for the flows of a plan, and when to prompt whom.  Does no I/O.
 
 Work stays due until it has succeeded, because a dump of a large table can time out.
+
+The rounds for a dead pod's clients end as soon as conntrack shows that none is left.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ costs little.  A node whose speaker is back keeps the VIP, because it reads the 
 
 A starting speaker cannot tell who knows the blocks that it inherits.  It takes each node without a speaker
 for stale, so a VIP also moves if the restarts of its owner and of a sending node overlap.
+
+If the VIP cannot move, or BGP's graceful restart keeps the stale node's route, the new pod's connections fail
+until that speaker is back.
 """
 
 from __future__ import annotations

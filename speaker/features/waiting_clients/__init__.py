@@ -14,4 +14,8 @@ treats a client's reply like any other packet.  A node that shuts down ends its 
     feature.py    runs these steps
 
 The lists come from the BPF program's tables, and travel only if gossip is encrypted.
+
+A new connection takes 6 bytes of gossip's TCP, or 18 with IPv6, so the cost does not grow with the cluster.
+After a death, a backup prompts in eight rounds within 100 s.  For old kernels, it adds rounds by the number
+of connections of the busiest client address (`schedule_rounds` in `prompts.py`).
 """

@@ -153,7 +153,7 @@ def vip_waits_without_persistence(world: World) -> bool:
 
 
 def node_keeps_failing(world: World) -> bool:
-    """Apply failover.md: VIPs return to a node "unless that is its fourth failure in ten minutes"."""
+    """Apply placement.md: no VIP returns if "it has already failed three times in the last ten minutes"."""
     return len(world.story.events) > MAX_PAUSES
 
 
