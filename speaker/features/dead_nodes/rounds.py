@@ -3,6 +3,8 @@
 Work stays due until it has succeeded, because a dump of a large table can time out.
 
 The rounds for a dead pod's clients end as soon as conntrack shows that none is left.
+
+After a pause, the servers of at most `MAX_ORPHANS` reset connections are prompted.
 """
 
 from __future__ import annotations

@@ -201,7 +201,11 @@ def _find_gone_protocols(planned: PlannedService, me: str) -> AbstractSet[str]:
 
 
 def _must_wait(planned: PlannedService, silence: Silence) -> bool:
-    """Return whether the flows of a Service must wait, because a silent node may have their pod."""
+    """Return whether the flows of a Service must wait, because a silent node may have their pod.
+
+    A segment whose node is not found is then dropped, and a node keeps a flow that gets no replies.  A
+    speaker that may be cut off lets each Service wait that has a pod on a silent node.
+    """
     if not silence.nodes:
         return False
     ready_nodes = {each.node_name for each in _list_endpoints(planned) if each.ready}
