@@ -154,7 +154,7 @@ def _reboot(_rng: random.Random, _: Site, node: Node) -> Changes:
     # DHCP gives it its first address again, which is the one that the lab's kubelet knows.
     addresses = add_prefixes(make_addresses(node.main.network, 10 + node.number))
     yield "goes down", replace(node, is_on=False)
-    yield "boots", replace(_add(node, replace(node.main, addresses=addresses)), boots=node.boots + 1)
+    yield "boots", _add(node, replace(node.main, addresses=addresses))
 
 
 def _die(_rng: random.Random, site: Site, node: Node) -> Changes:

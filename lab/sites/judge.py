@@ -127,7 +127,7 @@ async def play_metallb(steps: Sequence[Step], questions: Sequence[set[Visit]]) -
             await cluster.apply(step.site)
             if questions[number]:
                 await trio.sleep(PATIENCE)  # what works before it has noticed the event is not steady
-                answers[number] = await cluster.find_unserved(questions[number], 1.0)
+                answers[number] = await cluster.find_unserved(questions[number], 0.0)
             else:
                 await cluster.find_unserved(list_possible_visits(step.site), PATIENCE)
     return answers

@@ -33,6 +33,8 @@ from lab.sites.wiring import Wires, make_pod_addresses
 PORT: Final = ServicePort("http", "TCP", 80, 8080)
 CONNECT_TIME: Final = 0.5
 ROUND_INTERVAL: Final = 0.3
+REACTION_TIME: Final = 1.5
+"""Seconds after an event in which clients only listen, so that a wrong gratuitous ARP reaches them."""
 STEADY_ROUNDS: Final = 6
 """A client is served *steadily* if this many connections in a row work: the first half with what it has
 heard until then, and the others with an empty neighbor table."""
@@ -95,6 +97,7 @@ class SiteCluster(Cluster):
         before, self.site, started = self.site, site, []
         for old, node in zip(before.nodes, site.nodes, strict=True):
             if old.is_on and not node.is_on:
+                self.wires.cut_further_ports(old)
                 self.power_off(node.name)
             elif node.is_on and not old.is_on:
                 self.lan.power_on(node.name)
@@ -112,18 +115,21 @@ class SiteCluster(Cluster):
                 if time.monotonic() > deadline or not self.speaker(name).running:
                     raise LabError(f"the speaker of {name} does not start:\n{self.speaker(name).tail()}")
                 await trio.sleep(ROUND_INTERVAL)
+        await trio.sleep(REACTION_TIME)
 
     async def find_unserved(self, visits: Collection[Visit], patience: float) -> set[Visit]:
         """Return the visits that do not work steadily, as soon as there are none, or after some seconds."""
-        streaks, deadline = dict.fromkeys(visits, 0), time.monotonic() + patience
-        while unsteady := {each for each, streak in streaks.items() if streak < STEADY_ROUNDS}:
-            self.wires.forget_neighbors(everywhere=2 * min(streaks.values()) >= STEADY_ROUNDS)
-            served = await trio.to_thread.run_sync(self._visit, visits)
-            streaks = {each: streak + 1 if each in served else 0 for each, streak in streaks.items()}
-            if time.monotonic() > deadline and unsteady - served:
-                return {each for each, streak in streaks.items() if 2 * streak < STEADY_ROUNDS}
-            await trio.sleep(ROUND_INTERVAL)
-        return set()
+        deadline = time.monotonic() + patience
+        while True:
+            is_last, failed = time.monotonic() >= deadline, set[Visit]()
+            for number in range(STEADY_ROUNDS if visits else 0):
+                self.wires.forget_neighbors(everywhere=2 * number >= STEADY_ROUNDS)
+                failed |= set(visits) - await trio.to_thread.run_sync(self._visit, visits)
+                await trio.sleep(ROUND_INTERVAL)
+                if failed and not is_last:
+                    break
+            if is_last or not failed:
+                return failed
 
     def _visit(self, visits: Collection[Visit]) -> set[Visit]:
         """Open a connection for each visit at once.  Return those that work."""

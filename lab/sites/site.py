@@ -63,7 +63,6 @@ class Node:
     interfaces: tuple[Interface, ...]
     is_on: bool = True
     has_speaker: bool = False
-    boots: int = 1
 
     @property
     def name(self) -> str:

@@ -102,6 +102,11 @@ class Wires:
         defaults = (f"route replace default via {each} dev {node.main.name}" for each in node.list_gateways())
         netns.ip(host, *defaults, *self._route_to_pods(node))
 
+    def cut_further_ports(self, node: Node) -> None:
+        """Call this before a node loses power: its kernel lives on while it has open connections."""
+        ports = filter(None, (self._find_port(node, each) for each in node.interfaces[1:]))
+        netns.ip(self._lan.switch, *(f"link delete {port}" for port in ports))
+
     def _route_to_pods(self, node: Node) -> Iterator[str]:
         for number, other in enumerate(self._lan.nodes.values(), 1):
             device = "eth1" if other.on_fabric else node.main.name
@@ -110,10 +115,10 @@ class Wires:
                     yield f"route replace {pod} via {hop} dev {device} onlink"
 
     def _find_port(self, node: Node, interface: Interface) -> str:
-        """Return the interface's port of the switch, or "".  That of a former boot may still exist."""
+        """Return the interface's port of the switch, or ""."""
         if interface is node.main:
             return node.name
-        return f"{node.number}.{node.boots}.{interface.name}" if interface.kind in ("cable", "vlan") else ""
+        return f"{node.number}.{interface.name}" if interface.kind in ("cable", "vlan") else ""
 
     def _create(self, node: Node, interface: Interface) -> None:
         host, name, port = self._lan.nodes[node.name], interface.name, self._find_port(node, interface)
