@@ -32,8 +32,8 @@ from crier.kube.model.incidents import (
 
 TOLERANCE: Final = 2.0
 """Seconds by which two witnesses may disagree about a time."""
-START_TOLERANCE: Final = 10.0
-"""The same for the end of an outage of the cluster, which each of the first speakers sees at its start."""
+END_TOLERANCE: Final = 10.0
+"""The same for an end, which a speaker sees only once it has joined the others."""
 MAX_INDEXED, MAX_LISTED_IN_INDEX = 200, 100
 """Limits for the index.  Earlier releases drop what exceeds them."""
 MAX_RECEIPTS: Final = 2000
@@ -157,7 +157,7 @@ def _add(entries: list[Incident], new: Incident) -> None:
 def _is_same(known: Incident, new: Incident) -> bool:
     """Return whether another witness has seen the episode of an entry."""
     if new.kind == Kind.CLUSTER:
-        is_same = abs(known.end - new.end) <= START_TOLERANCE
+        is_same = abs(known.end - new.end) <= END_TOLERANCE
     elif new.kind == Kind.BGP and not new.nodes.keys() <= known.nodes.keys():
         is_same = (
             abs(known.begin - new.begin) <= TOLERANCE and (new.end or inf) <= (known.end or inf) + TOLERANCE
@@ -166,7 +166,15 @@ def _is_same(known: Incident, new: Incident) -> bool:
         is_same = (
             max(known.begin, new.begin) <= min(_find_last_sight(known), _find_last_sight(new)) + TOLERANCE
         )
+    if new.kind == Kind.NODE:  # a witness on the node's side of a split may have seen a shorter fault
+        is_same &= not _outlasts(known, new) and not _outlasts(new, known)
     return is_same and set(known.sources.values()).isdisjoint(new.sources.values())
+
+
+def _outlasts(one: Incident, other: Incident) -> bool:
+    if not one.end:
+        return other.is_end_unknown and not other.is_abandoned
+    return not one.is_end_unknown and 0 < other.end < one.end - END_TOLERANCE
 
 
 def _find_last_sight(incident: Incident) -> float:

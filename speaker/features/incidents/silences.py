@@ -30,7 +30,7 @@ from speaker.ipc.absences import Absence, Interruptions, NodeState, OwnSide
 from speaker.ipc.messages import Members, MemberStatus
 
 MIN_SILENCE: Final = 1.0
-"""Seconds of the shortest silence that is an incident although it has hurt nobody."""
+"""Seconds of the shortest silence that is an incident although it has hurt nobody, and of a return."""
 MAX_DETECTION_TIME: Final = 1.5
 MAX_HANG_DETECTION_TIME: Final = 6.0
 """Seconds after a node's last reply within which this speaker notices its silence, unless it is blind."""
@@ -53,6 +53,8 @@ class _Silence:
     before: MemberStatus | None = None
     """What the node had gossiped until then."""
     back_at: float = inf
+    speaker_back_at: float = inf
+    """Later than `back_at` if the node works without its speaker.  Only that speaker tells the cause."""
     is_over: bool = False
     is_doubtful: bool = False
     unready_at: float = inf
@@ -114,8 +116,7 @@ class Silences:
             return
         self._silences[name] = silence = _Silence(incident, incident.begin, unready_at=now)
         if _is_back(self._members.get(name)):
-            silence.back_at, silence.is_over = now, True
-            silence.update(is_end_unknown=True)
+            self._follow(silence, NodeState.UNWATCHED, now)
 
     def handle_members(self, members: Members, nodes: Mapping[str, Node], now: float) -> list[str]:
         """Apply the data plane's report.  Return the nodes that have just gone silent."""
@@ -125,11 +126,13 @@ class Silences:
         self._absences, begun = frozenset(members.absences), []
         for absence in changed:
             name, silence = absence.node, self._silences.get(absence.node)
-            if silence is not None and not silence.is_over:
-                self._follow(silence, absence.state, now)
-            elif absence.state in _OUT_OF_SERVICE:
-                self._begin(absence, members.silence_ages.get(name, 0.0), nodes.get(name), now)
+            age = members.silence_ages.get(name, 0.0)
+            is_new = silence is None or silence.is_over or now - age >= silence.back_at + MIN_SILENCE
+            if is_new and absence.state in _OUT_OF_SERVICE:
+                self._begin(absence, age, nodes.get(name), now)
                 begun.append(name)
+            elif silence is not None and not silence.is_over:
+                self._follow(silence, absence.state, now)
         if (own := _count_interruptions(before.get(self._me), self._members.get(self._me))).pauses:
             self._paused = now - own.pause_seconds, now
         if now < self._paused[1] + MAX_DETECTION_TIME:
@@ -155,14 +158,21 @@ class Silences:
     def _follow(self, silence: _Silence, state: NodeState, now: float) -> None:
         silence.unready_at = inf
         if state in _OUT_OF_SERVICE:
-            silence.back_at = inf
+            silence.back_at = silence.speaker_back_at = inf
             silence.update(is_end_unknown=False)
+        elif state is NodeState.AWAY:
+            silence.back_at = min(silence.back_at, now)
         elif state not in (NodeState.STOPPING, NodeState.REMOVED):
-            silence.back_at, silence.is_over = min(silence.back_at, now), state in _FINAL_STATES
-            if state is NodeState.REBOOTED:
-                silence.update(cause=Cause.REBOOT)
-            elif state is NodeState.UNWATCHED:
-                silence.update(is_end_unknown=True)
+            silence.speaker_back_at, silence.is_over = (
+                min(silence.speaker_back_at, now),
+                state in _FINAL_STATES,
+            )
+            silence.back_at = min(silence.back_at, now)
+        if state is NodeState.REBOOTED:  # so a kernel that has replied meanwhile was only booting
+            silence.back_at = silence.speaker_back_at
+            silence.update(cause=Cause.REBOOT)
+        elif state is NodeState.UNWATCHED:
+            silence.update(is_end_unknown=True)
 
     def _blur_times(self, since: float, now: float) -> None:
         """Keep only bounds for what this speaker has just noticed, because it was blind since that time."""
@@ -224,7 +234,7 @@ class Silences:
         witness, has_reset = self._journal.witness, connections.reset or connections.prompted
         if node not in self._silences and has_reset:
             late = Incident(kind=Kind.CONNECTIONS, subject=node, begin=now, is_planned=node == self._me)
-            self._silences[node] = _Silence(late, now, back_at=now, is_over=True)
+            self._silences[node] = _Silence(late, now, back_at=now, speaker_back_at=now, is_over=True)
         if silence := self._silences.get(node):
             incident = silence.incident
             silence.update(
@@ -247,9 +257,9 @@ class Silences:
                 self._follow_resumed(silence, nodes.get(name), now)
             silence.is_doubtful &= not (has_rejoined and silence.back_at == inf)
             is_long = now >= silence.noticed_at + SHORT_TIME and not silence.is_doubtful
-            if now >= silence.back_at + SETTLE_TIME:
+            if now >= silence.speaker_back_at + SETTLE_TIME or (name not in nodes and silence.back_at < inf):
                 self._finish(self._silences.pop(name))
-            elif name not in nodes and silence.back_at == inf and not is_alone:
+            elif name not in nodes and not is_alone:
                 del self._silences[name]
                 if is_long or silence.incident.resets:
                     self._report(replace(silence.incident, end=now, cause=Cause.REMOVED))
@@ -260,7 +270,7 @@ class Silences:
 
     def _follow_resumed(self, silence: _Silence, node: Node | None, now: float) -> None:
         if _is_back(self._members.get(silence.incident.subject)):
-            silence.back_at, silence.is_over = now, True
+            self._follow(silence, NodeState.RETURNED, now)
         elif node is None or not node.ready:
             silence.unready_at = now
         elif now >= silence.unready_at + READY_TIME:

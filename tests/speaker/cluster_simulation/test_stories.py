@@ -59,6 +59,14 @@ STORIES = {
             Event(90, Kind.SWITCH_REBOOT, 10),
         ),
     ),
+    "a node reboots within seconds": Story(Site(), (Event(8, Kind.POWER_OFF, 2.3, (1,), delay=3.8),)),
+    "a node pauses on the small side of a split": Story(
+        Site(size=5), (Event(8.5, Kind.PAUSE, 2.1, (1,)), Event(8.5, Kind.SPLIT, 30, (1, 2)))
+    ),
+    "two of four nodes are off, after another death": Story(
+        Site(size=4),
+        (Event(8, Kind.POWER_OFF, 9, (0,), delay=7), Event(23, Kind.POWER_OFF, 15, (0, 2), delay=9)),
+    ),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
