@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from allocator.addresses import former_lease
-from allocator.addresses.former import format_former, parse_former
+from allocator.addresses.former import FormerAddresses, parse_former
+from allocator.addresses.table import AllocationTable
 from allocator.features.dynamic_pools.dhcp_leases import _make_host_name, _make_mac
 from crier.diagnosis.metallb_messages import read_announcement
 from crier.inspect.objects import Event
@@ -183,9 +184,12 @@ def test_the_former_addresses_of_services_and_of_a_node(objects: list[dict]) -> 
     assert former_lease.encode([reservation]) == text
 
     (data,) = select(objects, "Service", "web")
-    addresses, until = parse_former(Service.decode(data).annotations[former_lease.ANNOTATION])
-    assert [*map(str, addresses)] == ["172.30.0.200"]
-    assert format_former(addresses, until) == read_annotation(data, "crier.dev/former-addresses")
+    service, text = Service.decode(data), read_annotation(data, "crier.dev/former-addresses")
+    former = FormerAddresses(AllocationTable())
+    former.restore_from_annotation(service, now=parse_former(text.split(";")[0])[1] - 1)
+    (reservation,) = former.list_involuntary(service.key)
+    assert [*map(str, reservation.addresses)] == ["172.30.0.200"]
+    assert former.format_annotation(service.key).removesuffix(";from ") == text
 
     (data,) = select(objects, "Lease", "speaker-")
     ((address, lost_at),) = NodeFacts.decode(data).former.items()

@@ -56,8 +56,13 @@ class Both:
         others = (each for each in self.crier.objects.values() if each.name != name)
         self.crier.set_pools(*others, pool(name, *fields.pop("addresses"), **fields))
         self.apply_pool(name, self.specs[name])
-        # A waiting Service gets its address only when MetalLB looks at all Services again.
-        marker = await self.add_refused_service(address := f"10.8.0.{next(self.numbers)}")
+        await self.retry_waiting()
+
+    async def retry_waiting(self):
+        """Make MetalLB look at all Services again.  Only then does a waiting one get a free address."""
+        marker = await self.add_refused_service(
+            address := str(parse_address("10.8.0.0") + next(self.numbers))
+        )
         self.apply_pool("markers", {"addresses": [f"{address}/32"], "autoAssign": False})
         await until(lambda: self.cluster.ips(marker))
         await self.cluster.api.delete(SERVICES, marker, namespace="default")
@@ -204,6 +209,8 @@ class History:
                 both.create(key, self.draw_name())
             case "annotate":
                 both.annotate(key, self.draw_name())
+                await both.wait_for_metallb()
+                await both.retry_waiting()
             case "delete":
                 both.delete(key)
             case "auto":
