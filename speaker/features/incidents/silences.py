@@ -163,10 +163,8 @@ class Silences:
         elif state is NodeState.AWAY:
             silence.back_at = min(silence.back_at, now)
         elif state not in (NodeState.STOPPING, NodeState.REMOVED):
-            silence.speaker_back_at, silence.is_over = (
-                min(silence.speaker_back_at, now),
-                state in _FINAL_STATES,
-            )
+            silence.is_over = state in _FINAL_STATES
+            silence.speaker_back_at = min(silence.speaker_back_at, now)
             silence.back_at = min(silence.back_at, now)
         if state is NodeState.REBOOTED:  # so a kernel that has replied meanwhile was only booting
             silence.back_at = silence.speaker_back_at
@@ -288,9 +286,8 @@ class Silences:
 
     def _finish(self, silence: _Silence) -> None:
         new = _count_interruptions(silence.before, self._members.get(silence.incident.subject))
-        cause = silence.incident.cause or (
-            Cause.CUT_OFF if new.outages else Cause.PAUSE if new.pauses else ""
-        )
+        told = Cause.CUT_OFF if new.outages else Cause.PAUSE if new.pauses else ""
+        cause = silence.incident.cause or told
         incident = replace(silence.incident, end=silence.back_at, cause=cause)
         counts = not silence.is_doubtful or cause == Cause.PAUSE
         is_noticeable = incident.takeovers or incident.end >= silence.noticed_at + MIN_SILENCE
