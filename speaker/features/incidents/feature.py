@@ -202,10 +202,9 @@ class IncidentWitness(Feature):
         if self._sessions.needs_review(now):
             self._sessions.update(context.bgp.sessions, context.bgp.announced, now)
         if self._first_start.is_undecided:
-            ready = {name for name, node in context.cluster.nodes.objects.items() if node.ready}
-            if outage := self._first_start.take_outage(
-                lease_created, ready & context.cluster.speaker_nodes(), now
-            ):
+            nodes = context.cluster.nodes.objects
+            is_ready = {name: nodes[name].ready for name in nodes.keys() & context.cluster.speaker_nodes()}
+            if outage := self._first_start.take_outage(lease_created, is_ready, now):
                 self._journal.put(outage)
         if self._journal.incidents != self._written:
             self._write_due.set()

@@ -6,6 +6,7 @@ A silence shows no cause, so the node itself tells it: each speaker gossips its 
     another boot ID                     reboot
     counted an outage of its network    cut off
     counted a pause                     pause
+    both                                the longer one
     none of these                       unknown
 
 While this node's network is down, all peers seem silent.  Such a silence is *doubtful*.  It counts only if it
@@ -286,7 +287,8 @@ class Silences:
 
     def _finish(self, silence: _Silence) -> None:
         new = _count_interruptions(silence.before, self._members.get(silence.incident.subject))
-        told = Cause.CUT_OFF if new.outages else Cause.PAUSE if new.pauses else ""
+        paused, cut_off = bool(new.pauses) * new.pause_seconds, bool(new.outages) * new.outage_seconds
+        told = Cause.PAUSE if paused > cut_off else Cause.CUT_OFF if cut_off else ""
         cause = silence.incident.cause or told
         incident = replace(silence.incident, end=silence.back_at, cause=cause)
         counts = not silence.is_doubtful or cause == Cause.PAUSE

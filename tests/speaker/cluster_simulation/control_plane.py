@@ -458,7 +458,7 @@ class Record:
         if self._has_resumed:
             self._silences.review(nodes, now)
             self._judge_services(now)
-            ready = {name for name, node in nodes.items() if node.ready}
+            ready = {name: node.ready for name, node in nodes.items()}
             if outage := self._first_start.take_outage(INSTALLED_AT, ready, now):
                 self._journal.put(outage)
             if has_api:

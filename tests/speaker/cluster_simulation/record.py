@@ -78,6 +78,7 @@ class Truth:
                 "paused": world.now < machine.paused_until,
                 "cut": name in cut,
                 "no speaker": not world.hosts[name].running or bool(world.speakers[name].stops),
+                "stopped": bool(world.speakers[name].stops) and machine.has_kubelet,
                 "no witness": not is_watching,
                 "no API": not world.reaches_api(name),
                 "apart": name not in lan.working,
@@ -245,6 +246,8 @@ class RecordKeeper:
             faults += ((span, SURE_HANG_TIME, WIDE_SLACK) for span in truth.find(["frozen"], name))
             for span, shortest, delay in faults:
                 was_running = not truth.held(["no speaker"], name, span.begin - WRITE_TIME, span.begin - 0.01)
+                # A speaker that has announced its stop is not missed.
+                was_running &= not truth.held(["stopped"], name, span.begin, span.begin + SLACK)
                 is_required = span.end - span.begin >= shortest and was_running and is_watched(span, name)
                 if is_required and not is_covered(Kind.NODE, name, span, delay):
                     yield f"the record lacks that {name} has failed from {span.begin:.1f} to {span.end:.1f}"

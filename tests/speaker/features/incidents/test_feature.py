@@ -62,7 +62,7 @@ async def test_a_speaker_that_starts_behind_a_firewall_reports_no_outage_of_all_
     await trio.sleep(3600)
     async with node.start(joins=False):
         await node.speaker.dataplane.send(Members((replace(ME, started_at=int(unix_time())),), joined=True))
-        await trio.sleep(60)
+        await trio.sleep(200)
         assert await describe(node.cluster) == ()
 
 

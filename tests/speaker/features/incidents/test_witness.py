@@ -318,9 +318,12 @@ def test_only_the_first_speaker_after_an_outage_reports_it(peer_start, lease_cre
         if at is not None
     ]
     first.handle_members(members, START + 4)
-    outage = first.take_outage(lease_created, set(ready), START + 10)
+    is_ready = {name: name in ready for name in "ab"}
+    if peer_start is None:
+        assert first.take_outage(lease_created, is_ready, START + 60) is None, "its port may be late"
+    outage = first.take_outage(lease_created, is_ready, START + (10 if peer_start else 200))
     assert (outage and (outage.kind, outage.end)) == ((Kind.CLUSTER, START + 4) if is_outage else None)
-    assert first.take_outage(lease_created, set(ready), START + 1000) is None
+    assert first.take_outage(lease_created, is_ready, START + 1000) is None
     assert not first.is_undecided
 
 
