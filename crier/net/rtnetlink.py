@@ -36,10 +36,12 @@ RTMGRP_IPV4_IFADDR: Final = 0x10
 RTMGRP_IPV4_ROUTE: Final = 0x40
 RTMGRP_IPV6_IFADDR: Final = 0x100
 RTMGRP_IPV6_ROUTE: Final = 0x400
+RTMGRP_IPV4_NETCONF: Final = 0x800000
 
 _NEWLINK, _DELLINK, GETLINK = 16, 17, 18
 _NEWADDR, _DELADDR, GETADDR = 20, 21, 22
 NEWROUTE, DELROUTE, GETROUTE = 24, 25, 26
+_NEWNETCONF: Final = 80
 RT_TABLE_MAIN, RTN_UNICAST = 254, 1
 _RTA_DST, _RTA_SRC, _RTA_IIF, _RTA_OIF = 1, 2, 3, 4
 _RTA_GATEWAY, _RTA_MULTIPATH, _RTA_TABLE, _RTA_VIA = 5, 9, 15, 18
@@ -129,7 +131,7 @@ class RouteEntry(NamedTuple):
 
 
 class RouteChanged(Struct, frozen=True):
-    """A route was added or removed.  The kernel removes many IPv4 routes without a message."""
+    """A route, or a setting such as `rp_filter`, has changed.  Many IPv4 routes vanish without a message."""
 
 
 class DumpDone(Struct, frozen=True):
@@ -213,7 +215,7 @@ def _decode(datagram: bytes) -> Iterator[NetlinkMessage | None]:
             yield decode_address(body)
         elif kind == _DELADDR and (gone := decode_address(body)) is not None:
             yield AddressGone(gone.index, gone.address, gone.prefix, gone.peer)
-        elif kind in (NEWROUTE, DELROUTE):
+        elif kind in (NEWROUTE, DELROUTE, _NEWNETCONF):
             yield RouteChanged()
 
 

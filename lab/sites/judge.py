@@ -29,23 +29,28 @@ def _contains(interface: Interface, vip: str) -> bool:
 
 
 def _shares_vpn_with_pool(site: Site, visit: Visit) -> bool:
-    """Return whether several nodes have a VPN around the VIP, which makes that VPN its LAN."""
-    vpns = [each for node in site.nodes for each in node.interfaces if each.kind == "vpn"]
-    return sum(_contains(each, visit.vip) for each in vpns) > 1 and not site.advertised
+    """Return whether a VPN around the VIP looks like its LAN.
+
+    It does if several nodes have it, or if its node has no address on the pool's second LAN.
+    """
+    around = [[each.kind for each in node.interfaces if _contains(each, visit.vip)] for node in site.nodes]
+    with_vpn = [kinds for kinds in around if "vpn" in kinds]
+    is_misleading = site.pool == "second" and any({"cable", "vlan"}.isdisjoint(each) for each in with_vpn)
+    return (len(with_vpn) > 1 or (is_misleading and len(site.nodes) > 1)) and not site.advertised
 
 
 def _depends_on_hash(site: Site, visit: Visit) -> bool:
     """Return whether the nodes are wired differently, and no address or interface name shows the best."""
-    wirings = set()
+    wirings, routes_of_numbered = set(), set()
     for node in site.list_able_nodes(visit.service):
         used = [each for each in node.interfaces if each.name in (site.advertised or [each.name])]
         facing = [each for each in used if each.network == site.clients_network and node.has_carrier(each)]
         has_route = node.main.is_plugged and len(node.list_gateways()) == 2
-        if has_route and any(_contains(each, visit.vip) for each in facing):
-            return False
+        if any(_contains(each, visit.vip) for each in facing):
+            routes_of_numbered.add(has_route)
         if used:
             wirings.add((has_route, *(bool(each.addresses) for each in facing)))
-    return len(wirings) > 1
+    return len(wirings) > 1 and routes_of_numbered != {True}
 
 
 def _needs_node_without_address(site: Site, visit: Visit) -> bool:

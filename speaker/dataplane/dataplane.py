@@ -301,12 +301,9 @@ class DataPlane:
             self._perform(self.core.handle_vip_frame(vip, sender, use, now))
 
     def _on_request(self, address: bytes, mac: bytes, interface: str) -> None:
-        """Note the first VIP of each block for which a client asks: this node is on that VIP's LAN.
-
-        An interface without an address proves nothing, because `rp_filter` drops what arrives there.
-        """
+        """Note the first VIP of each block for which a client asks: this node is on that VIP's LAN."""
         key = len(address), block(address)
-        if key in self.reports.served or interface not in self.l2.subnets.working:
+        if key in self.reports.served or interface in self.l2.subnets.spare:
             return
         is_own = any(mac == link.mac for link in self.l2.lan_links)
         if not is_own and self._macs.identify(mac, trio.current_time()).speaker is None:

@@ -7,6 +7,7 @@ keeps its last plan and its last report.
 
 from dataclasses import replace
 from ipaddress import ip_address, ip_interface
+from unittest.mock import patch
 
 import trio
 
@@ -147,7 +148,8 @@ class Cores:
         for _ in range(2):  # an interface that returns counts after a second
             await trio.sleep(2)
             for node in running:
-                self.speakers[node.name].read(node)
+                with patch("speaker.dataplane.l2.driver.filters_reverse_path", lambda _: site.rp_filter):
+                    self.speakers[node.name].read(node)
         self._plan()
         self._elect()
 
@@ -212,7 +214,7 @@ class Cores:
                 repliers.append((speaker.node, interface))
                 if (
                     network.hears(self.site, speaker.node, interface, visit)
-                    and interface.name in speaker.subnets.working
+                    and interface.name not in speaker.subnets.spare
                 ):
                     speaker.served.append(visit.vip)
         return network.is_served_steadily(self.site, visit, repliers)

@@ -69,8 +69,9 @@ async def play(*sites):
     return results
 
 
-async def test_a_spare_port_of_the_only_node_does_not_reply(autojump_clock):
-    assert await play(site(node(1, port("spare", "lan")))) == ["node-1"]
+@pytest.mark.parametrize("pool", ["lan", "routed"])
+async def test_a_spare_port_of_the_only_node_does_not_reply(pool, autojump_clock):
+    assert await play(site(node(1, port("spare", "lan")), pool=pool)) == ["node-1"]
 
 
 @pytest.mark.parametrize(
@@ -89,12 +90,18 @@ async def test_a_node_without_an_address_replaces_the_only_one_with_it(advertise
         site(without, each, pool="second", advertised=advertised, rp_filter=0)
         for each in (with_address, replace(with_address, is_on=False), with_address)
     )
-    assert await play(*states) == ["node-2", "node-1", "node-2"]
+    assert await play(*states) == ["node-2", "node-1", "node-1"], "and it keeps a VIP that it has served"
 
 
 async def test_a_vpn_takes_no_vip_that_has_served_clients(autojump_clock):
     vpn = Interface("vpn0", "vpn", "", ("172.27.251.2/16",))
     states = (site(node(1), each, pool="routed") for each in (node(2), node(2, vpn)))
+    assert await play(*states) == ["node-1", "node-1"]
+
+
+async def test_a_vpn_takes_no_vip_from_an_interface_without_an_address(autojump_clock):
+    vlan, vpn = port("eth2", "second"), Interface("vpn0", "vpn", "", ("172.28.251.2/16",))
+    states = (site(node(1, vlan), each, pool="second", rp_filter=0) for each in (node(2), node(2, vpn)))
     assert await play(*states) == ["node-1", "node-1"]
 
 

@@ -12,7 +12,7 @@ import contextlib
 import math
 import socket
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final
 
@@ -49,7 +49,7 @@ from speaker.dataplane.l2.responder import (
     OpenLink,
     Transmission,
 )
-from speaker.dataplane.l2.routes import Gateway, KernelRoutes
+from speaker.dataplane.l2.routes import Gateway, KernelRoutes, filters_reverse_path
 from speaker.dataplane.l2.sockets import AddressFilter, Full, PacketSockets
 from speaker.dataplane.l2.stalls import Stalls
 from speaker.dataplane.l2.subnets import Subnets, find_lost
@@ -314,7 +314,7 @@ class Layer2Driver:
         self._gratuitous_due.set()
 
     def _find_subnets(
-        self, links: Iterable[Link], routes: Mapping[int, AbstractSet[Subnet]], now: float
+        self, links: Collection[Link], routes: Mapping[int, AbstractSet[Subnet]], now: float
     ) -> Subnets:
         """Return the subnets of this node.
 
@@ -331,6 +331,9 @@ class Layer2Driver:
                 working, routed = ipv4 if subnet.size == IPV4 else ipv6, self._find_route(subnet)
                 order = sorted(names, key=lambda name: (name not in working, name != routed))
                 interfaces[subnet] = tuple(order)
+        numbered = {name for address, name in self._node_addresses.items() if ":" not in address}
+        unrouted = (link for link in links if all(each.size != IPV4 for each in routes.get(link.index, ())))
+        without_ipv4 = {link.name for link in unrouted} - numbered
         return Subnets(
             interfaces,
             working=frozenset(ipv4 | ipv6),
@@ -338,6 +341,7 @@ class Layer2Driver:
             links=frozenset(link.name for link in links),
             lost=self._find_lost_subnets(interfaces),
             tunnels=frozenset(link.name for link in links if link.reach is Reach.TUNNEL),
+            spare=frozenset(filter(filters_reverse_path, without_ipv4)),
         )
 
     def _find_lost_subnets(self, present: Mapping[Subnet, tuple[str, ...]]) -> dict[Subnet, tuple[str, ...]]:

@@ -33,6 +33,7 @@ _GROUPS: Final = (
     | netlink.RTMGRP_IPV6_IFADDR
     | netlink.RTMGRP_IPV4_ROUTE
     | netlink.RTMGRP_IPV6_ROUTE
+    | netlink.RTMGRP_IPV4_NETCONF
 )
 
 

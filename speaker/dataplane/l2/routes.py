@@ -13,6 +13,7 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from ipaddress import ip_address
 from itertools import product
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from crier.net import bpf
@@ -57,6 +58,14 @@ def read_routes() -> KernelRoutes:
                 if hop.gateway:
                     gateways.add(Gateway(str(ip_address(hop.gateway)), is_default))
     return KernelRoutes(on_link, frozenset(gateways))
+
+
+def filters_reverse_path(interface: str) -> bool:
+    """Return whether `rp_filter` is on for an interface; False if that cannot be read."""
+    with suppress(OSError):
+        settings = (Path("/proc/sys/net/ipv4/conf", each, "rp_filter") for each in ("all", interface))
+        return any(each.read_bytes().strip() != b"0" for each in settings)
+    return False
 
 
 def _dump_routes() -> Iterator[RouteEntry]:

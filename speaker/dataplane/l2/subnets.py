@@ -5,7 +5,7 @@ does.  For example, eth0 and eth1 are both in 192.0.2.0/24.  If both responded f
 choose eth1, while the kernel routes the replies through eth0.  `rp_filter` would then drop its packets.
 
 If the LAN is not certain (`crier/election/subnets.py`), the interfaces in other subnets respond, too.
-Without the subnet, or with it only on a tunnel, all interfaces respond.
+Without the subnet, or with it only on a tunnel, all interfaces respond, except spare ones.
 """
 
 from __future__ import annotations
@@ -44,6 +44,8 @@ class Subnets:
     lost: Mapping[Subnet, tuple[str, ...]] = field(default_factory=dict)
     """The subnets of LANs with VIPs that this node has lost, with the interfaces that it had there."""
     tunnels: frozenset[str] = frozenset()
+    spare: frozenset[str] = frozenset()
+    """The interfaces without an IPv4 address or route on which `rp_filter` drops every packet."""
 
     def list_subnet_interface_pairs(self) -> frozenset[tuple[Subnet, str]]:
         """Return each subnet with each of its interfaces, for the report to other nodes.
@@ -112,7 +114,7 @@ class Subnets:
             # The only node goes on where it has lost its address.
             return frozenset(chain(names[:1], *(self.lost.get(subnet, ()) for subnet in lan)))
         if not names or names[0] in self.tunnels:
-            return None
+            return (self.links - self.spare or None) if self.spare and len(address) == _IPV4 else None
         return frozenset({names[0], *set(chain(*self.interfaces.values())).difference(names)})
 
     def find_interface(self, address: bytes) -> str | None:
