@@ -186,5 +186,10 @@ async def open_site(
     with run_directory.create() as run:
         cluster = SiteCluster(run, replace(product, nodes=len(site.nodes), fabric=site.has_fabric), site)
         cluster.programs = crier or cluster.programs
-        await cluster.start(lambda _: None)
-        yield cluster
+        try:
+            await cluster.start(lambda _: None)
+            yield cluster
+        finally:
+            run.remove()
+            for process in cluster.processes.all.values():
+                process.popen.wait()

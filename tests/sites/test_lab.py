@@ -8,7 +8,7 @@ from lab.sites.draw import draw_steps
 from lab.sites.judge import judge, play_metallb
 from lab.sites.network import list_possible_visits, metallb_serves
 
-pytestmark = [pytest.mark.root, pytest.mark.usefixtures("metallb_programs", "kube_programs")]
+pytestmark = [pytest.mark.root, pytest.mark.usefixtures("kube_programs")]
 
 FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 QUICK = {"the only node has a macvlan pod, new addresses and a spare port": 20, "a node is rented": 23}
