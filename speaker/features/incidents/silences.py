@@ -162,7 +162,7 @@ class Silences:
             silence.back_at = silence.speaker_back_at = inf
             silence.update(is_end_unknown=False)
         elif state is NodeState.AWAY:
-            silence.back_at = min(silence.back_at, now)
+            silence.back_at, silence.speaker_back_at = min(silence.back_at, now), inf
         elif state not in (NodeState.STOPPING, NodeState.REMOVED):
             silence.is_over = state in _FINAL_STATES
             silence.speaker_back_at = min(silence.speaker_back_at, now)
