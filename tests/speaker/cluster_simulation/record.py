@@ -18,6 +18,7 @@ from crier.kube.model.incidents import (
     ANNOTATION,
     ARCHIVE_LEASE,
     MAX_RECORD_SIZE,
+    MAX_WITNESSES,
     Cause,
     Incident,
     IncidentLease,
@@ -278,7 +279,10 @@ class RecordKeeper:
         for key, counts in (item for each in record for by in each.resets.values() for item in by.items()):
             recorded[key] += counts.reset
         made = Counter(key for _, key, _ in self._resets)
-        sure = Counter(key for name, key, at in self._resets if not truth.held(["no witness"], name, at, inf))
+        # The manual says that the counts are only those of the first speakers.
+        witnesses = sorted(world.names)[:MAX_WITNESSES]
+        counted = ((name, key, at) for name, key, at in self._resets if name in witnesses)
+        sure = Counter(key for name, key, at in counted if not truth.held(["no witness"], name, at, inf))
         if not sure <= recorded <= made:
             yield f"the record has the resets {dict(recorded)} instead of {dict(made)}"
 
