@@ -22,7 +22,7 @@ import trio
 from allocator.addresses.reconcile import Allocator
 from allocator.events import ServiceEvent
 from allocator.settings import Settings
-from crier.inspect.speaker_documents import ControllerDocument
+from crier.documents.speaker_documents import ControllerDocument
 from crier.kube.client import Api
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.namespace import Namespace

@@ -23,7 +23,7 @@ from allocator.events import ServiceEvent
 from allocator.feature import Leadership, NodeSnapshot, PassContext, PassFeature, ReplicaFeature
 from allocator.feature_list import InPass, InReplica
 from allocator.settings import Settings
-from crier.inspect.speaker_documents import ControllerDocument
+from crier.documents.speaker_documents import ControllerDocument
 from crier.kube.client import Api
 from crier.kube.model.pool import Pool, PoolObject
 from crier.kube.model.service import Service

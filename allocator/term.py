@@ -30,8 +30,8 @@ from allocator.status.document import list_refusals
 from allocator.status.metrics import registry
 from allocator.status.writer import ConfigStatusWriter
 from crier import __version__
+from crier.documents.speaker_documents import ControllerDocument
 from crier.election.candidates import ServiceOptions
-from crier.inspect.speaker_documents import ControllerDocument
 from crier.kube.client import Api
 from crier.kube.events import Recorder
 from crier.kube.model.service import Service

@@ -18,8 +18,8 @@ import trio
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.lines import node_lines
 from crier.diagnosis.spread import Relocation, plan_rebalancing
+from crier.documents.move_tests import Verdict
 from crier.inspect.cluster import ClusterState
-from crier.inspect.move_tests import Verdict
 from crier_cli.common.address_query import require_raw_socket_on
 from crier_cli.common.cluster import (
     FOR_ELECTION,

@@ -26,9 +26,9 @@ import trio
 
 from crier.diagnosis.message import Message, to_json_type
 from crier.diagnosis.overview import overview
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.inspect.objects import ProgramPod
 from crier.inspect.reader import POD_SELECTORS, ReadOptions
-from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.kube.model.timestamps import format_time

@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from crier.inspect.speaker_documents import NetfilterUse
+from crier.documents.speaker_documents import NetfilterUse
 from crier.net import conntrack
 from crier.net.ebpf.hooks import Attached, ClassicTc, Direction, Tcx
 from crier.net.netlink import BadNetlink

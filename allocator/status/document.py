@@ -13,7 +13,7 @@ from allocator.addresses.table import AllocationTable, Usage
 from allocator.config.validation import ConfigFinding
 from allocator.controller import Controller
 from allocator.events import ServiceEvent
-from crier.inspect.speaker_documents import HinderedServices
+from crier.documents.speaker_documents import HinderedServices
 from crier.kube.model.addresses import Network
 from crier.kube.model.errors import Problem
 from crier.kube.model.pool import Counters, Pool, PoolObject, ends_in_0_or_255

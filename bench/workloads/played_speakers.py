@@ -15,10 +15,8 @@ from msgspec.structs import replace
 
 from bench.large.objects import FIRST_PORT, SUBNET, SYSTEM, address_node, name_node
 from bench.workloads.mixed_cluster import BORDER_NODES, PEER, SUBNET6
-from crier.inspect.pod_client import PodClient
-from crier.inspect.profiles import compute_profile
-from crier.inspect.reader import ClusterReader, ReadOptions
-from crier.inspect.speaker_documents import (
+from crier.documents.profiles import compute_profile
+from crier.documents.speaker_documents import (
     HostDocument,
     KernelRoute,
     PortCheck,
@@ -27,6 +25,8 @@ from crier.inspect.speaker_documents import (
     SpeakerInterface,
     WhyDocument,
 )
+from crier.inspect.pod_client import PodClient
+from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.kube.client import Api
 from crier.ops.http.server import Request, Response, Server
 from crier.ops.http.tls import Tls

@@ -17,9 +17,9 @@ from typing import Final
 from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
 from crier.diagnosis.dynamic_pools import describe_origin
 from crier.diagnosis.vips import VipLine
+from crier.documents.speaker_documents import SpeakerBgpSession, SpeakerDocument, SpeakerMember
 from crier.election.reason_texts import describe_reason
 from crier.inspect.cluster import ClusterState, Controller
-from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerDocument, SpeakerMember
 from crier.kube.model.dynamic_pools import DynamicState
 from crier.kube.model.pool import Counters, PoolObject
 from crier.ops.text import short_list

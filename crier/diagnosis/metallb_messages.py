@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from crier.documents.speaker_documents import Mistake
 from crier.inspect.cluster import ClusterState
 from crier.inspect.objects import Event
-from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.announcement import LENGTHS, NODE, PROTOCOL, WHY, Announcement
 from crier.kube.model.states import ERROR
 

@@ -23,6 +23,7 @@ from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.diagnosis.even_counts import Mobility, spread_evenly
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.vips import VipLine
+from crier.documents.speaker_documents import SpeakerVip
 from crier.election.candidate_list import Candidates, Tiers
 from crier.election.cluster_state import group_by_service
 from crier.election.moves import (
@@ -36,7 +37,6 @@ from crier.election.owner import find_only_node
 from crier.election.ranking import ClusterFacts, Doubt
 from crier.election.sessions import find_sessions
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import SpeakerVip
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,17 +13,17 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.objects import ProgramPod
-from crier.inspect.profiles import remove_own_part
-from crier.inspect.selection import MIN_AGREEING, find_templates, find_usual_members, list_views
-from crier.inspect.speaker_documents import (
+from crier.documents.profiles import remove_own_part
+from crier.documents.speaker_documents import (
     HostDocument,
     SpeakerDocument,
     SpeakerInterface,
     SpeakerMember,
     SpeakerVip,
 )
+from crier.inspect.cluster import ClusterState, Speaker
+from crier.inspect.objects import ProgramPod
+from crier.inspect.selection import MIN_AGREEING, find_templates, find_usual_members, list_views
 
 
 def infer_speakers(cluster: ClusterState, pods: Sequence[ProgramPod]) -> Iterator[Speaker]:

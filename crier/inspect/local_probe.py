@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from crier.inspect.lan_document import LanConnection
+from crier.documents.lan_document import LanConnection
 
 REACH_APPLICATION: Final = "--reach-application"
 """The flag without which `crier why` completes no handshake, and lets no speaker send a datagram."""

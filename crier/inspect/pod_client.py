@@ -23,9 +23,9 @@ import msgspec
 import trio
 import urllib3
 
-from crier.inspect import speaker_documents
+from crier.documents import speaker_documents
+from crier.documents.speaker_documents import MAX_DOCUMENT, BadResponse
 from crier.inspect.objects import ProgramPod
-from crier.inspect.speaker_documents import MAX_DOCUMENT, BadResponse
 from crier.kube.access import is_header_value
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound

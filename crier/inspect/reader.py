@@ -23,21 +23,21 @@ from urllib.parse import urlencode
 import msgspec
 import trio
 
+from crier.documents.profiles import SMALL_CLUSTER
+from crier.documents.speaker_documents import (
+    ControllerDocument,
+    HostDocument,
+    SpeakerDocument,
+    WhyDocument,
+)
 from crier.inspect.cluster import ClusterState, Controller, Speaker
 from crier.inspect.focus import select_services
 from crier.inspect.incidents import read_record
 from crier.inspect.inference import infer_speakers
 from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable, Via, add_query
-from crier.inspect.profiles import SMALL_CLUSTER
 from crier.inspect.selection import FIRST_VIEWS, MAX_ROUNDS, choose_speakers
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS, MAX_LISTED, DocumentCompleter
-from crier.inspect.speaker_documents import (
-    ControllerDocument,
-    HostDocument,
-    SpeakerDocument,
-    WhyDocument,
-)
 from crier.inspect.surroundings import NOT_NEEDED, NOT_READ, ObjectName, Surroundings, read_surroundings
 from crier.kube import resources
 from crier.kube.client import Api

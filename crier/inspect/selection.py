@@ -13,10 +13,10 @@ from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
+from crier.documents.profiles import MAX_CHANGING, RING_NEIGHBORS
+from crier.documents.speaker_documents import HostDocument, SpeakerDocument, SpeakerMember, SpeakerVip
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.objects import ProgramPod
-from crier.inspect.profiles import MAX_CHANGING, RING_NEIGHBORS
-from crier.inspect.speaker_documents import HostDocument, SpeakerDocument, SpeakerMember, SpeakerVip
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.policy.node_addresses import find_node_addresses
 

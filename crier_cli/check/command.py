@@ -17,8 +17,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from allocator.addresses.former_lease import read_reservations
+from crier.documents.speaker_documents import HostDocument
 from crier.inspect.reader import ReadOptions
-from crier.inspect.speaker_documents import HostDocument
 from crier.kube.errors import Forbidden, NotFound
 from crier.kube.resources import L2_ADVERTISEMENTS
 from crier.ops.text import escape_and_cut

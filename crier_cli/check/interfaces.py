@@ -13,8 +13,8 @@ from enum import IntEnum
 from functools import cache
 from typing import TypeAlias
 
+from crier.documents.speaker_documents import HostDocument
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import HostDocument
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.advertisement import L2Advertisement
 from crier.ops.settings import go_regexp

@@ -19,6 +19,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple
 
+from crier.documents.speaker_documents import SpeakerMember
 from crier.election.candidate_list import collect_nodes
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions, decide_lazily
 from crier.election.cluster_state import ClusterView, Configuration, find_announcing_nodes, group_by_service
@@ -40,7 +41,6 @@ from crier.election.reason_texts import REASON_TEXTS, describe_reason
 from crier.election.shared_addresses import SharedAddresses
 from crier.election.unready_senders import UnreadySenders
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL, Node

@@ -22,9 +22,9 @@ from functools import partial
 
 from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.diagnosis.spread import Relocation
+from crier.documents.move_tests import MAX_TESTED_NODES, Verdict
 from crier.election.ranking import Reason
 from crier.inspect.cluster import ClusterState
-from crier.inspect.move_tests import MAX_TESTED_NODES, Verdict
 from crier.kube.errors import Forbidden
 from crier.kube.model.node import ALL_ADDRESSES
 from crier_cli.common.command import Command

@@ -17,8 +17,8 @@ from ipaddress import ip_address, ip_network
 
 from crier.diagnosis.address_groups import AddressGroup
 from crier.diagnosis.bgp_routes import ESTABLISHED
+from crier.documents.speaker_documents import RoutesDocument, SpeakerDocument, SpeakerRoute, WhyDocument
 from crier.inspect.cluster import Speaker
-from crier.inspect.speaker_documents import RoutesDocument, SpeakerDocument, SpeakerRoute, WhyDocument
 from crier_cli.common.cluster import fetch_from_speakers
 from crier_cli.common.command import Command
 from crier_cli.drain.steps import ROUTES_UNKNOWN, CheckResult, speaker_unreachable

@@ -14,8 +14,8 @@ from urllib.parse import urlencode
 import trio
 
 from crier.diagnosis.spread import Relocation
+from crier.documents.move_tests import Verdict, VerdictDocument
 from crier.inspect.cluster import ClusterState
-from crier.inspect.move_tests import Verdict, VerdictDocument
 from crier.kube.errors import NotFound
 from crier.kube.model.service import Service
 from crier.kube.resources import SERVICES

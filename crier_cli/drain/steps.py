@@ -20,11 +20,11 @@ from typing import Final, NamedTuple
 import trio
 
 from crier.diagnosis.address_groups import AddressGroup
+from crier.documents.move_tests import Verdict
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.election.move_causes import MoveCause
 from crier.inspect.cluster import Speaker
-from crier.inspect.move_tests import Verdict
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.errors import Conflict, NotFound
 from crier.kube.model.annotation_values import MAX_DRAINED, parse_drain
 from crier.kube.model.annotations import CHOSEN_NODE_ANNOTATION, NODE_ANNOTATION

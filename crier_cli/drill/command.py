@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 
 import trio
 
+from crier.documents.kernel_routes import read_routes
 from crier.inspect.cluster import ClusterState
-from crier.inspect.kernel_routes import read_routes
 from crier.inspect.local_probe import ClientLocation
 from crier.inspect.reader import ReadOptions
 from crier.ops.lifecycle import stop_on_signal

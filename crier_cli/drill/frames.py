@@ -9,8 +9,8 @@ from typing import Final
 
 import trio
 
+from crier.documents.speaker_documents import HostDocument
 from crier.inspect.cluster import Speaker
-from crier.inspect.speaker_documents import HostDocument
 from crier_cli.common.cluster import fetch_from_speakers
 from crier_cli.common.command import Command
 from crier_cli.wire import CannotCapture, LiveCapture, NeighborFrame, describe_frame

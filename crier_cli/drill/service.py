@@ -15,10 +15,10 @@ import msgspec
 import trio
 
 from crier.diagnosis.address_groups import AddressGroup
+from crier.documents.speaker_documents import SpeakerDocument, WhyDocument
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.objects import ProgramPod
 from crier.inspect.reader import POD_SELECTORS, ReadOptions
-from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
 from crier.kube.errors import ApiError
 from crier.kube.model.service import Service
 from crier.kube.model.wire import decode_meta

@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 import trio
 
-from crier.inspect.kernel_routes import find_route, parse_routes, read_routes
+from crier.documents.kernel_routes import find_route, parse_routes, read_routes
 from crier.net.lan_client import LanAttempt, LanClient
 from crier_cli.verify.backend import GREETING, exit_on_sigterm
 from crier_cli.verify.reports import Report, VipReport

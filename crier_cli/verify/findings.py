@@ -22,8 +22,8 @@ from crier.diagnosis.checks.programs import speakers
 from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.finding import Finding, step_finding
 from crier.diagnosis.step_names import StepName
+from crier.documents.speaker_documents import BgpPlacement
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import BgpPlacement
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command, tcpdump_remedy
 from crier.ops.text import short_list
 from crier_cli.drain.routes import Announcements

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field, replace
 from ipaddress import ip_address, ip_network
 
 from crier.diagnosis.observer import is_off_subnet, parse_address_or_none
+from crier.documents.kernel_routes import find_route, parse_routes
+from crier.documents.speaker_documents import KernelRoute
 from crier.inspect.cluster import ClusterState
-from crier.inspect.kernel_routes import find_route, parse_routes
 from crier.inspect.local_probe import ClientLocation
-from crier.inspect.speaker_documents import KernelRoute
 from crier.net.route_lookup import NextHop
 from crier.policy.network_policy import is_within
 from crier.policy.node_addresses import find_node_addresses

@@ -38,11 +38,11 @@ from crier.diagnosis.observer import find_skip_reason, read_clients
 from crier.diagnosis.scales import OUTCOME_OF_SEVERITY, PortOutcome
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
+from crier.documents.lan_document import LanConnection
+from crier.documents.port_clients import PARTIAL, ROUTED, SERVED, UNREPLIED, PortClients
+from crier.documents.speaker_documents import Connection
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import LocalProbe
-from crier.inspect.port_clients import PARTIAL, ROUTED, SERVED, UNREPLIED, PortClients
-from crier.inspect.speaker_documents import Connection
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy
 from crier.ops.text import format_age, format_ranges, short_list

@@ -22,8 +22,8 @@ from crier.diagnosis.checks.egress_problems import EXCLUDED_POD_PROBLEMS
 from crier.diagnosis.checks.service import check_udp_source_ports
 from crier.diagnosis.finding import Finding, Symptom, step_finding
 from crier.diagnosis.step_names import StepName
+from crier.documents.speaker_documents import EGRESS_DOUBTS, EgressService
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import EGRESS_DOUBTS, EgressService
 from crier.kube.model.egress import EgressMistake, EgressRequest, read_egress
 from crier.kube.model.service import Service
 from crier.ops.text import format_age, short_list

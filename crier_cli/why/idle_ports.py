@@ -12,11 +12,11 @@ from dataclasses import replace
 
 import msgspec
 
+from crier.documents.lan_document import LanConnection
+from crier.documents.port_ranges import find_on_demand_ports
+from crier.documents.speaker_documents import CONNECTION_REFUSED
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import LocalProbe
-from crier.inspect.port_ranges import find_on_demand_ports
-from crier.inspect.speaker_documents import CONNECTION_REFUSED
 from crier.kube.model.service import Service
 from crier_cli.why.client_path import TestsBySender
 from crier_cli.why.port_table import PortRow

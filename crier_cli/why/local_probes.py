@@ -25,11 +25,11 @@ import trio
 from msgspec.structs import replace as replace_fields
 
 from crier.diagnosis.observer import is_off_subnet, parse_address_or_none
+from crier.documents.kernel_routes import read_routes
+from crier.documents.lan_document import MAX_PORTS, SYNS, LanConnection
+from crier.documents.port_ranges import find_on_demand_ports, sort_main_ports_first
 from crier.inspect.cluster import ClusterState
-from crier.inspect.kernel_routes import read_routes
-from crier.inspect.lan_document import MAX_PORTS, SYNS, LanConnection
 from crier.inspect.local_probe import REACH_APPLICATION, Answer, ClientLocation, LocalProbe
-from crier.inspect.port_ranges import find_on_demand_ports, sort_main_ports_first
 from crier.kube.model.service import Service
 from crier.net import tcp_check
 from crier.net.lan_client import Destination, count_replies

@@ -12,10 +12,10 @@ from dataclasses import dataclass
 
 from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
 from crier.diagnosis.vips import VipLine
+from crier.documents.speaker_documents import BgpPlacement, ServicePlacement
 from crier.election.candidates import L2Objection, ServiceDecision
 from crier.election.reasons import NotAnnounceable
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import BgpPlacement, ServicePlacement
 from crier.kube.model.service import Service
 from crier_cli.common.election import Election
 

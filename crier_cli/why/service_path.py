@@ -45,13 +45,13 @@ from crier.diagnosis.checks.vip.unannounced import explain_obstacle
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects, step_finding
 from crier.diagnosis.observer import find_skip_reason
-from crier.diagnosis.obstacles import explain_no_candidate
 from crier.diagnosis.scales import Severity
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
+from crier.documents.obstacles import explain_no_candidate
+from crier.documents.speaker_documents import Connection
 from crier.election.own_addresses import find_status_addresses_in_pools
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.speaker_documents import Connection
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, PROXY_ANNOTATION
 from crier.kube.model.endpoints import find_usable_endpoints, has_usable_endpoint
 from crier.kube.model.proxies import counts_as_proxy, find_product

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from crier.documents.speaker_documents import Mistake
 from crier.election.cluster_state import Configuration, parse_status_addresses
-from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.pool import PoolObject, ResolvePools, read_pools
 from crier.kube.model.service import Service

@@ -16,11 +16,11 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import trio
 
+from crier.documents.lan_document import LanConnection
+from crier.documents.move_tests import Tally, Verdict
+from crier.documents.port_clients import Port
+from crier.documents.speaker_documents import SpeakerBgpSession, SpeakerDocument
 from crier.election.cluster_state import ClusterView
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import Tally, Verdict
-from crier.inspect.port_clients import Port
-from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.endpoints import EndpointNodes, EndpointSlice

@@ -14,11 +14,11 @@ from functools import partial
 import msgspec
 import trio
 
+from crier.documents.move_tests import Tally, Verdict
+from crier.documents.port_clients import Port
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.election.cluster_state import ClusterView
 from crier.election.reasons import pools_offer_node_addresses
-from crier.inspect.move_tests import Tally, Verdict
-from crier.inspect.port_clients import Port
-from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.model.pool import Pool, ResolvePools
 from crier.net.conntrack import FlowTuple
 from crier.ops.containment import Failures

@@ -13,8 +13,8 @@ from typing import Final
 
 import trio
 
-from crier.diagnosis.kube_proxy import kube_proxy_problem
-from crier.inspect.speaker_documents import KubeProxyStatus
+from crier.documents.kube_proxy import kube_proxy_problem
+from crier.documents.speaker_documents import KubeProxyStatus
 from crier.net.kube_proxy import HEALTH_PORT, SYNC_METRICS, State, fetch_metrics, get_from_loopback
 from crier.ops.clock import unix_time
 from crier.ops.hold_down import HoldDown

@@ -10,9 +10,7 @@ import msgspec
 
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.diagnose import diagnose
-from crier.inspect.cluster import ClusterState, Controller, Speaker
-from crier.inspect.objects import Event, ProgramPod
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     ControllerDocument,
     HostDocument,
     PortCheck,
@@ -22,6 +20,8 @@ from crier.inspect.speaker_documents import (
     SpeakerVip,
     WhyDocument,
 )
+from crier.inspect.cluster import ClusterState, Controller, Speaker
+from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
 from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided

@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
+from crier.documents.speaker_documents import SpeakerDocument, SpeakerMember, SpeakerVip
 from crier.election.ranking import Doubt, find_worst
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.speaker_documents import SpeakerDocument, SpeakerMember, SpeakerVip
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
 from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided
 from crier_cli.common.election import elect, elect_after_drain

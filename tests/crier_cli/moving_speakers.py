@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 from typing import Any
 from urllib.parse import parse_qs
 
-from crier.inspect.lan_document import SYNS
-from crier.inspect.move_tests import Verdict, VerdictDocument
-from crier.inspect.speaker_documents import SpeakerDocument, SpeakerVip
+from crier.documents.lan_document import SYNS
+from crier.documents.move_tests import Verdict, VerdictDocument
+from crier.documents.speaker_documents import SpeakerDocument, SpeakerVip
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION, NODE_ANNOTATION
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import SERVICES

@@ -10,8 +10,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crier.diagnosis.overview import overview
+from crier.documents.speaker_documents import BalancingStatus
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import BalancingStatus
 from crier_cli.verify.findings import check_speakers
 from crier_cli.why.command import explain
 from tests.crier_cli.builders import NODES, change_documents, change_vips, cluster, doctor_checks

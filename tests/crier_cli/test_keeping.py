@@ -18,11 +18,11 @@ import pytest
 import trio
 
 from crier.diagnosis.overview import overview
-from crier.inspect.bpf_problems import ProblemCode
+from crier.documents.bpf_problems import ProblemCode
+from crier.documents.speaker_documents import KeepingStatus, SpeakerDocument, decode
 from crier.inspect.cluster import ClusterState
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.speaker_documents import KeepingStatus, SpeakerDocument, decode
 from crier_cli.common.exit_status import Exit
 from crier_cli.drain import command as drain
 from crier_cli.drain.command import report_connections

@@ -19,7 +19,7 @@ from tests.tools.other_systems import SYSTEMS, python_on
 
 PROGRAM = """
 import json
-from crier.inspect.speaker_documents import CONNECTION_REFUSED
+from crier.documents.speaker_documents import CONNECTION_REFUSED
 from crier_cli.main import main
 from tests.crier_cli.smoke import try_subcommands
 

@@ -14,9 +14,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from crier.diagnosis.overview import overview
+from crier.documents.speaker_documents import ControllerDocument
 from crier.inspect.cluster import ClusterState
 from crier.inspect.reader import ReadOptions
-from crier.inspect.speaker_documents import ControllerDocument
 from crier_cli import doctor
 from tests.crier_cli.builders import cluster
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import pytest
 
+from crier.documents.speaker_documents import FailedTest, SpeakerMember
 from crier.election.ranking import DOUBTS, Doubt, Reason
-from crier.inspect.speaker_documents import FailedTest, SpeakerMember
 from crier_cli.simulate import simulate
 from crier_cli.why.command import explain
 from crier_cli.why.explanation import render, render_all

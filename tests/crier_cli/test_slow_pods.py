@@ -15,11 +15,11 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from crier.documents.port_clients import PortClients
+from crier.documents.speaker_documents import FailedTest, PortCheck, SpeakerDocument
 from crier.inspect.cluster import Speaker
 from crier.inspect.pod_client import PodClient
-from crier.inspect.port_clients import PortClients
 from crier.inspect.reader import ClusterReader, ReadOptions
-from crier.inspect.speaker_documents import FailedTest, PortCheck, SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.errors import NotFound
 from crier.kube.pages import decode_page

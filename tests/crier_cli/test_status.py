@@ -23,14 +23,14 @@ import pytest
 from allocator.features.page.html import page
 from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem, overview
-from crier.inspect.cluster import Speaker
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     DataPlaneStatus,
     HinderedServices,
     KernelRoute,
     KubeProxyStatus,
     SpeakerMember,
 )
+from crier.inspect.cluster import Speaker
 from crier.inspect.surroundings import ObjectName, Surroundings
 from crier.kube.errors import unavailable
 from crier.kube.model.timestamps import format_time

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 import trio
 
-from crier.inspect.speaker_documents import EGRESS_DOUBTS
+from crier.documents.speaker_documents import EGRESS_DOUBTS
 from crier.kube.model.annotations import EGRESS_ANNOTATION, NODE_ANNOTATION, OF_EGRESS
 from lab.cluster import Cluster, ClusterSettings
 from lab.host import netns, run_directory

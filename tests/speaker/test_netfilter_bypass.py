@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from crier.inspect.speaker_documents import NetfilterUse
+from crier.documents.speaker_documents import NetfilterUse
 from crier.net.ebpf.hooks import Attached, Tcx
 from lab.host import netns
 from speaker.controlplane.pages import host

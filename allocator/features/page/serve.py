@@ -21,11 +21,11 @@ import trio
 from allocator.features.page import html
 from crier.diagnosis.message import to_json_type
 from crier.diagnosis.overview import Overview, overview
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.pod_client import PodClient, Unreachable, Via
 from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.short_documents import MAX_LISTED
-from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.service import Service

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from allocator.feature import Leadership, ReplicaFeature
 from allocator.features.pod_failover.driver import PodFailover
 from allocator.settings import Settings
-from crier.inspect.speaker_documents import ControllerDocument
+from crier.documents.speaker_documents import ControllerDocument
 from crier.kube.access import SHORT_CONNECTION_TIMEOUT
 from crier.kube.client import Api
 from crier.ops.metrics import Family

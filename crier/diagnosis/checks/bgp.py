@@ -19,8 +19,8 @@ from crier.diagnosis.bgp_routes import ESTABLISHED, describe_wait, session_probl
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.scales import Severity
+from crier.documents.speaker_documents import SpeakerBgpSession
 from crier.election.sessions import Sessions, find_sessions
-from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.ops.remedies import Remedy, tcpdump_remedy
 from crier.ops.text import short_list
 

@@ -21,8 +21,8 @@ from crier.diagnosis.checks.nodes import advise_checking_kubelet
 from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.step_names import StepName
+from crier.documents.speaker_documents import SpeakerBgpSession, SpeakerDocument
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerDocument
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bgppeer import BgpPeer, PeerAsn, read_bgp_peers
 from crier.ops.remedies import Remedy, kubectl

@@ -19,7 +19,7 @@ from crier.diagnosis.checks.vip.unannounced import remedy_for_fix
 from crier.diagnosis.checks.webhooks import find_unserved_webhooks
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.observer import read_node_entries
-from crier.diagnosis.obstacles import Fix
+from crier.documents.obstacles import Fix
 from crier.inspect.surroundings import WEBHOOKS
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.advertisement import read_l2_advertisements

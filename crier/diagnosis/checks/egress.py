@@ -26,9 +26,9 @@ from crier.diagnosis.checks.vip.endpoints import explain_no_ready_pod
 from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
+from crier.documents.speaker_documents import EgressAddress, EgressService
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import EgressAddress, EgressService
 from crier.kube.model.egress import ADD_COMPONENT, NO_COMPONENT, NO_EFFECT, EgressMistake, read_egress
 from crier.kube.model.endpoints import EndpointSlice, has_usable_endpoint
 from crier.kube.model.service import Service

@@ -17,7 +17,7 @@ from typing import Final
 from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.scales import Grade, Severity
-from crier.inspect.speaker_documents import EgressAddress, EgressProblem, EgressService
+from crier.documents.speaker_documents import EgressAddress, EgressProblem, EgressService
 from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, PREFIX
 from crier.ops.remedies import Remedy, edit_service, format_command, kubectl, tcpdump_remedy
 from crier.ops.text import escape_and_cut, short_list

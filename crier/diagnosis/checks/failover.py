@@ -16,7 +16,7 @@ from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, make_subjects
-from crier.inspect.profiles import MIN_SILENCES
+from crier.documents.profiles import MIN_SILENCES
 from crier.ops.remedies import Remedy, node_remedy
 from crier.ops.silences import SILENCE_LIFETIME
 from crier.ops.text import format_age, short_list

@@ -22,7 +22,7 @@ from crier.diagnosis.checks.links import find_lossy_peers, find_nodes_with_same_
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings, step_finding
 from crier.diagnosis.scales import Grade
-from crier.inspect.speaker_documents import PortCheck
+from crier.documents.speaker_documents import PortCheck
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, kubectl, node_remedy, tcpdump_remedy
 from crier.ops.text import short_list
 

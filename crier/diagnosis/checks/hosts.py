@@ -20,8 +20,8 @@ from typing import Final
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.scales import Severity
+from crier.documents.speaker_documents import HostDocument
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import HostDocument
 from crier.ops.remedies import Remedy, format_command, kubectl, node_remedy
 from crier.ops.settings import go_regexp
 from crier.ops.text import short_list

@@ -19,7 +19,7 @@ from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings
-from crier.inspect.speaker_documents import HostDocument
+from crier.documents.speaker_documents import HostDocument
 from crier.ops.remedies import Remedy, node_remedy
 
 SPARE_NEIGHBOR_ENTRIES: Final = 256

@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
-from crier.inspect.speaker_documents import HostDocument, PortCheck
+from crier.documents.speaker_documents import HostDocument, PortCheck
 from crier.ops.remedies import Remedy, node_remedy
 from crier.ops.text import short_list
 from crier.policy.network_policy import is_within

@@ -13,10 +13,10 @@ from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.finding import Finding, make_subjects, merge_findings
+from crier.documents.speaker_documents import DetourSettings, HostDocument, NetfilterUse
 from crier.election.cluster_state import group_by_service
 from crier.election.sessions import Sessions, find_sessions
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import DetourSettings, HostDocument, NetfilterUse
 from crier.kube.model.annotations import PROXY_ANNOTATION
 from crier.kube.model.endpoints import Endpoint
 from crier.kube.model.node import list_addresses

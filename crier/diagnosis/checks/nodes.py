@@ -17,8 +17,8 @@ from dataclasses import replace
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.endpoints import report_node_pressures
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
+from crier.documents.speaker_documents import DetourSettings
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import DetourSettings
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, format_command
 from crier.ops.text import short_list
 from crier.policy.authorities import describe_ends

@@ -19,7 +19,6 @@ from crier.diagnosis.checks.nodes import advise_checking_kubelet
 from crier.diagnosis.checks.survey import Survey, check, describe_failure
 from crier.diagnosis.checks.vip.serving_nodes import kube_proxy_fault
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
-from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.lines import AWAY_NOTE, NodeLine
 from crier.diagnosis.observer import read_kube_proxies
 from crier.diagnosis.scales import Severity
@@ -31,11 +30,12 @@ from crier.diagnosis.silent_pods import (
     list_causes,
 )
 from crier.diagnosis.transitions import is_recent
+from crier.documents.kube_proxy import kube_proxy_problem
+from crier.documents.profiles import MAX_LOOP_DELAY
+from crier.documents.speaker_documents import PortCheck
 from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import NO_ACCESS
-from crier.inspect.profiles import MAX_LOOP_DELAY
-from crier.inspect.speaker_documents import PortCheck
 from crier.kube.model.annotations import ALERT_UNANNOUNCED
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy, kubectl, node_remedy

@@ -20,8 +20,8 @@ from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
 from crier.diagnosis.scales import Severity
 from crier.diagnosis.vips import VipLine
+from crier.documents.speaker_documents import GatewayStatus, HostDocument, KernelRoute
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import GatewayStatus, HostDocument, KernelRoute
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION, explain_invalid_gateways
 from crier.ops.remedies import Remedy, node_remedy
 from crier.policy.network_policy import is_within

@@ -23,9 +23,9 @@ from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.unannounced import remedy_for_fix
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.observer import parse_address_or_none
-from crier.diagnosis.obstacles import USE_NODE_SUBNET, Fix
 from crier.diagnosis.vips import VipLine
-from crier.inspect.speaker_documents import HostDocument, KernelRoute
+from crier.documents.obstacles import USE_NODE_SUBNET, Fix
+from crier.documents.speaker_documents import HostDocument, KernelRoute
 from crier.kube.model.addresses import Network
 from crier.ops.remedies import Remedy, edit_service, node_remedy
 from crier.ops.subnet_edge import explain_reserved_address

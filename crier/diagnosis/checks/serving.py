@@ -17,7 +17,7 @@ from dataclasses import replace
 from crier.diagnosis.checks.links import find_lossy_peers
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, make_subjects, merge_findings
-from crier.inspect.speaker_documents import CannotServe
+from crier.documents.speaker_documents import CannotServe
 from crier.ops.remedies import Remedy, kubectl_edit_command, tcpdump_remedy
 from crier.ops.text import short_list
 from crier.policy.node_addresses import find_node_addresses

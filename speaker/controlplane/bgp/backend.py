@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from bgp_lite.errors import Explanation
 from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import Path
-from crier.inspect.speaker_documents import SpeakerBgpSession
+from crier.documents.speaker_documents import SpeakerBgpSession
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 

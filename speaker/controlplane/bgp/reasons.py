@@ -11,10 +11,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from crier.diagnosis.obstacles import Fix, describe_obstacle
+from crier.documents.obstacles import Fix, describe_obstacle
+from crier.documents.speaker_documents import HinderedServices
 from crier.election.candidates import NodeExclusion
 from crier.election.reasons import Obstacle
-from crier.inspect.speaker_documents import HinderedServices
 from speaker.controlplane.bgp.service_routes import NotRouted, RouteDecision
 
 _REMEDIES: Final[dict[Obstacle | NotRouted, Fix | NodeExclusion]] = {

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from crier.inspect.speaker_documents import CannotServe
+from crier.documents.speaker_documents import CannotServe
 from speaker.ipc.availability import Serving
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import GroupedVips, NodeGroup

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from crier.inspect.move_tests import Tally
+from crier.documents.move_tests import Tally
 from crier.kube.model.endpoints import count_endpoints
 from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import PlannedService

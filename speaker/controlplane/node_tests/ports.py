@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from itertools import chain, islice, zip_longest
 from typing import Final
 
-from crier.inspect.lan_document import SYNS
+from crier.documents.lan_document import SYNS
 from crier.kube.model.endpoints import EndpointSlice, find_usable_endpoints
 from crier.kube.model.service import Service
 from speaker.controlplane.l2.plan import PlannedService

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, TypeAlias
 import trio
 from msgspec.structs import replace
 
-from crier.inspect.lan_document import LanConnection
+from crier.documents.lan_document import LanConnection
 from crier.net.lan_client import SERVE_HERE_TTL, USUAL_TTL, Destination, Replies, count_replies
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import LanLink, NodeAddresses, TcpPort

@@ -29,9 +29,8 @@ from msgspec.structs import asdict, replace
 
 from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Path
-from crier.diagnosis.obstacles import explain_no_candidate
-from crier.election.candidate_list import Tiers
-from crier.inspect.speaker_documents import (
+from crier.documents.obstacles import explain_no_candidate
+from crier.documents.speaker_documents import (
     BgpPlacement,
     CandidateGroup,
     CandidateRule,
@@ -47,6 +46,7 @@ from crier.inspect.speaker_documents import (
     WhyDocument,
     checksum_candidates,
 )
+from crier.election.candidate_list import Tiers
 from crier.ops.clock import unix_time
 from speaker.controlplane.bgp.reasons import find_unrouted
 from speaker.controlplane.bgp.routes import Routes

@@ -20,8 +20,7 @@ import trio
 from msgspec.structs import replace
 
 from crier import __version__
-from crier.election.reasons import ServedByNode
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     Connection,
     ControlPlaneStatus,
     DetourSettings,
@@ -30,6 +29,7 @@ from crier.inspect.speaker_documents import (
     SpeakerDocument,
     WhyDocument,
 )
+from crier.election.reasons import ServedByNode
 from crier.kube.applied_versions import AppliedVersions
 from crier.kube.model.node import list_addresses
 from crier.ops.clock import unix_time

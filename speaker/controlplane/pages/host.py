@@ -18,9 +18,9 @@ from typing import Final, TypeAlias
 import trio
 from msgspec.structs import replace
 
-from crier.inspect.kernel_routes import read_routes
-from crier.inspect.profiles import RING_NEIGHBORS
-from crier.inspect.speaker_documents import (
+from crier.documents.kernel_routes import read_routes
+from crier.documents.profiles import RING_NEIGHBORS
+from crier.documents.speaker_documents import (
     HostDocument,
     KernelRoute,
     NetfilterUse,

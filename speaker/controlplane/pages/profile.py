@@ -1,4 +1,4 @@
-"""Keeps this speaker's profile in gossip current.  `crier/inspect/profiles.py` explains what it is.
+"""Keeps this speaker's profile in gossip current.  `crier/documents/profiles.py` explains what it is.
 
 Each change of gossip metadata reaches all speakers.  So a profile changes in two steps, first to 0 and at the
 next review to its new value, and only `MAX_CHANGING` speakers take the first step at a time.
@@ -10,8 +10,8 @@ import os
 from collections.abc import Callable
 from typing import Final
 
-from crier.inspect.profiles import MAX_CHANGING, SMALL_CLUSTER, compute_profile
-from crier.inspect.speaker_documents import SpeakerDocument
+from crier.documents.profiles import MAX_CHANGING, SMALL_CLUSTER, compute_profile
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.ops.pacing import sleep_until_tick
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.l2.plan import L2Plan

@@ -18,9 +18,9 @@ from typing import Final
 import msgspec
 import trio
 
-from crier.inspect.lan_document import LanConnection, select_ports
-from crier.inspect.port_ranges import sort_main_ports_first
-from crier.inspect.speaker_documents import NO_ROUTE, Connection
+from crier.documents.lan_document import LanConnection, select_ports
+from crier.documents.port_ranges import sort_main_ports_first
+from crier.documents.speaker_documents import NO_ROUTE, Connection
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.addresses import parse_valid_addresses

@@ -13,8 +13,8 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from crier.documents.speaker_documents import GatewayStatus
 from crier.election.reasons import UsedByNode
-from crier.inspect.speaker_documents import GatewayStatus
 from crier.kube import resources
 from crier.kube.events import EventType, Reference
 from crier.kube.model.annotations import SHARE_LOCAL_ANNOTATION

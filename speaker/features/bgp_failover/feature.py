@@ -16,8 +16,8 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.election.cluster_state import ClusterView
-from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.events import Reference
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bgppeer import BgpPeerObject

@@ -16,12 +16,12 @@ from typing import Final, TypeAlias
 import trio
 from msgspec.structs import replace
 
+from crier.documents import port_clients
+from crier.documents.move_tests import Tally
+from crier.documents.port_clients import RECENT, Port
+from crier.documents.port_ranges import find_on_demand_ports
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.election.cluster_state import ClusterView
-from crier.inspect import port_clients
-from crier.inspect.move_tests import Tally
-from crier.inspect.port_clients import RECENT, Port
-from crier.inspect.port_ranges import find_on_demand_ports
-from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.model.service import Service
 from crier.ops.metrics import Family, Reported
 from crier.ops.pacing import sleep_until_tick

@@ -1,6 +1,6 @@
 """Decides from the counted attempts of one port whether it serves its clients.  Does no I/O.
 
-`crier/inspect/port_clients.py` has the terms and the states.  An attempt is *silent* if it has neither a
+`crier/documents/port_clients.py` has the terms and the states.  An attempt is *silent* if it has neither a
 reply nor a refusal at the second reading after it, so after one to two seconds.  What is a *failure* depends
 on the port:
 
@@ -29,8 +29,8 @@ from itertools import takewhile
 from math import inf
 from typing import Final, NamedTuple
 
-from crier.inspect import port_clients
-from crier.inspect.port_clients import ON_LAN, RECENT, ROUTED, Port, PortClients
+from crier.documents import port_clients
+from crier.documents.port_clients import ON_LAN, RECENT, ROUTED, Port, PortClients
 from speaker.features.persistence.kernel.layout import Attempts
 
 MIN_FAILURES: Final = 3

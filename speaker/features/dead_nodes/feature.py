@@ -14,8 +14,8 @@ from typing import Final
 import msgspec
 import trio
 
+from crier.documents.speaker_documents import AvoidedPods, NetfilterUse, SpeakerDocument
 from crier.election.cluster_state import ClusterView
-from crier.inspect.speaker_documents import AvoidedPods, NetfilterUse, SpeakerDocument
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.node import list_addresses
 from crier.kube.model.pool import PoolIndex

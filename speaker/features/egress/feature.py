@@ -25,9 +25,9 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.election.cluster_state import ClusterView
 from crier.election.unready_senders import UnreadySenders
-from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube import resources
 from crier.kube.model.local_pod import LocalPod
 from crier.kube.model.node import Node

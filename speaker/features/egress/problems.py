@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
-from crier.inspect.speaker_documents import EgressProblem
+from crier.documents.speaker_documents import EgressProblem
 from crier.kube.model.addresses import Address
 from crier.ops.text import short_list
 from speaker.features.egress.doubtful_networks import DoubtfulNetwork

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from crier.inspect.speaker_documents import EgressProblem
+from crier.documents.speaker_documents import EgressProblem
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.annotations import EGRESS_EXCEPT_ANNOTATION, EGRESS_TO_ANNOTATION
 from crier.kube.model.egress import EgressRequest

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     EGRESS_DOUBTS,
     EgressAddress,
     EgressProblem,

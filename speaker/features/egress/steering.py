@@ -16,7 +16,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import Final
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from crier.kube.model.addresses import Address
 from crier.kube.model.egress_ports import BLOCK_COUNT, CATCH_ALL, Claim, list_blocks
 from speaker.features.egress.claims import PublishedClaims

@@ -17,8 +17,8 @@ from typing import Final
 
 import trio
 
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import Tally
+from crier.documents.lan_document import LanConnection
+from crier.documents.move_tests import Tally
 from crier.kube.model.addresses import parse_valid_addresses
 from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, UNANSWERED_ANNOTATION
 from crier.net.conntrack import FlowTuple

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import trio
 
+from crier.documents.move_tests import Verdict
 from crier.election.cluster_state import ClusterView
-from crier.inspect.move_tests import Verdict
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.handovers.client_watch import ClientWatch

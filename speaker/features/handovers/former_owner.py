@@ -27,8 +27,8 @@ from typing import Final
 
 import trio
 
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import Verdict
+from crier.documents.lan_document import LanConnection
+from crier.documents.move_tests import Verdict
 from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, ServiceL2Status
 from crier.net.netlink import BadNetlink
 from crier.ops.clock import unix_time

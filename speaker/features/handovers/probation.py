@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from crier.inspect.move_tests import MAX_TESTED_NODES, Tally
+from crier.documents.move_tests import MAX_TESTED_NODES, Tally
 from crier.kube.model.states import MAX_LISTED
 from speaker.controlplane.l2.plan import ServiceChange
 from speaker.controlplane.node_tests.compare import is_worse

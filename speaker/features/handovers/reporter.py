@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from crier.inspect.move_tests import Verdict
+from crier.documents.move_tests import Verdict
 from crier.kube.model.node import Node, list_addresses
 from crier.kube.model.states import (
     FAILED_TARGETS_ANNOTATION,

@@ -27,6 +27,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from crier.documents.move_tests import MAX_TESTED_NODES, Verdict
 from crier.election.move_causes import PLANNED_CAUSES, MoveCause
 from crier.election.moves import (
     GroupMember,
@@ -39,7 +40,6 @@ from crier.election.moves import (
 )
 from crier.election.ranking import ClusterFacts, Doubt, RankedNode, Reason
 from crier.election.shared_addresses import SharedAddresses
-from crier.inspect.move_tests import MAX_TESTED_NODES, Verdict
 from crier.kube.model.node import Node
 from crier.kube.model.timestamps import format_time
 from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange

@@ -23,8 +23,8 @@ from typing import Final
 
 import trio
 
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import Tally, Verdict
+from crier.documents.lan_document import LanConnection
+from crier.documents.move_tests import Tally, Verdict
 from crier.ops.clock import unix_time
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from crier.inspect.speaker_documents import SpeakerBgpSession
+from crier.documents.speaker_documents import SpeakerBgpSession
 from crier.kube.model.incidents import MAX_TEXT, Incident, Kind
 from speaker.features.incidents.journal import SHORT_TIME, Journal
 

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from crier.ops.dicts import CommonKeys, CopyOnWriteDict, find_changed_keys
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.persistence import probes, vips

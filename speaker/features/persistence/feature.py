@@ -13,8 +13,8 @@ from itertools import chain
 import trio
 from msgspec.structs import replace
 
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.election.cluster_state import ClusterView
-from crier.inspect.speaker_documents import SpeakerDocument
 from crier.net.conntrack import FlowTuple
 from crier.ops.metrics import Family
 from crier.ops.pacing import sleep_until_tick

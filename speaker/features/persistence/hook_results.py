@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from crier.inspect.bpf_problems import BpfProblem, ProblemCode
+from crier.documents.bpf_problems import BpfProblem, ProblemCode
 from speaker.features.persistence.kernel.attachments import Position
 from speaker.ipc.messages import LanLink
 

@@ -29,8 +29,8 @@ from typing import Final
 
 import trio
 
-from crier.inspect.bpf_problems import BpfProblem, ProblemCode
-from crier.inspect.port_clients import Port
+from crier.documents.bpf_problems import BpfProblem, ProblemCode
+from crier.documents.port_clients import Port
 from crier.net.ebpf.hooks import has_tcx
 from crier.ops import logs
 from crier.ops.pacing import Wakeup, next_tick

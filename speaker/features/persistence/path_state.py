@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 
 RETRY_INTERVAL: Final = 0.2
 """Seconds until a test is repeated if it gets no reply."""

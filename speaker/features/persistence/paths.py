@@ -31,7 +31,7 @@ from collections.abc import Set as AbstractSet
 from itertools import islice
 from typing import Final, NamedTuple
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from speaker.features.persistence.kernel.keys import Contents, index_key
 from speaker.features.persistence.kernel.layout import Bound, Order, Peer, PeerKey
 from speaker.features.persistence.kernel.node_ids import node_id

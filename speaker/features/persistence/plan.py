@@ -23,10 +23,10 @@ from functools import cache
 from itertools import islice
 from typing import Final, NamedTuple
 
+from crier.documents.port_clients import Port
 from crier.election.candidate_list import Candidates
 from crier.election.moves import find_nodes_to_avoid, find_ready_nodes
 from crier.election.sessions import Sessions, find_sessions
-from crier.inspect.port_clients import Port
 from crier.kube.model.endpoints import count_endpoints
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.keys import PROTOCOLS

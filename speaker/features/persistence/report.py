@@ -13,8 +13,8 @@ import functools
 from collections.abc import Iterator
 from typing import Final
 
-from crier.inspect.bpf_problems import BpfProblem, ProblemCode
-from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
+from crier.documents.bpf_problems import BpfProblem, ProblemCode
+from crier.documents.speaker_documents import BalancingStatus, KeepingStatus
 from crier.ops.metrics import Family, Reported, unlabeled_metric
 from crier.ops.text import short_list
 from speaker.features.persistence.kernel.layout import Counters

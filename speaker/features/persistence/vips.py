@@ -17,8 +17,8 @@ from typing import Any, Final, TypeAlias
 
 from msgspec import Struct, field
 
+from crier.documents.port_clients import Port
 from crier.election.candidates import L2Objection
-from crier.inspect.port_clients import Port
 from crier.kube.model.endpoints import Endpoint
 from crier.ops.dicts import CopyOnWriteDict
 from speaker.controlplane.l2.plan import L2Plan, PlannedService

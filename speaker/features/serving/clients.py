@@ -13,8 +13,8 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
-from crier.inspect.move_tests import Tally
-from crier.inspect.port_clients import Port
+from crier.documents.move_tests import Tally
+from crier.documents.port_clients import Port
 from speaker.features.serving.cases import Cases
 from speaker.ipc.messages import AskForTests, TcpPort
 

@@ -9,10 +9,10 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
+from crier.documents.lan_document import LanConnection
+from crier.documents.move_tests import Tally
+from crier.documents.speaker_documents import FailedTest, SpeakerDocument
 from crier.election.cluster_state import ClusterView
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import Tally
-from crier.inspect.speaker_documents import FailedTest, SpeakerDocument
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import ApiError

@@ -19,7 +19,7 @@ from functools import reduce
 from itertools import product
 from typing import Final, NamedTuple, TypeAlias
 
-from crier.inspect.move_tests import Tally
+from crier.documents.move_tests import Tally
 from speaker.features.serving.cases import Case, Cases
 from speaker.features.serving.damping import RecentFailures
 from speaker.features.serving.trial import ANY_GAP, CERTAIN_GAP, LIKELY_GAP, Results, Trial, find_better_node

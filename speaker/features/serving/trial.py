@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TypeAlias
 
-from crier.inspect.move_tests import Tally
+from crier.documents.move_tests import Tally
 from speaker.controlplane.node_tests.compare import measure_gap
 from speaker.features.serving.cases import Case
 from speaker.ipc.messages import TcpPort

@@ -15,8 +15,8 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
+from crier.documents.speaker_documents import GatewayStatus, SpeakerDocument
 from crier.election.cluster_state import ClusterView
-from crier.inspect.speaker_documents import GatewayStatus, SpeakerDocument
 from crier.kube.model.pool import PoolObject
 from crier.ops import logs
 from crier.ops.pacing import Wakeup

@@ -13,7 +13,7 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
-from crier.inspect.speaker_documents import GatewayStatus
+from crier.documents.speaker_documents import GatewayStatus
 from crier.kube.model.addresses import Network
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.gateways import Gateway, InvalidGateways, parse_gateways

@@ -18,8 +18,8 @@ from ipaddress import ip_address
 import trio
 from msgspec.structs import replace
 
+from crier.documents.speaker_documents import GatewayStatus
 from crier.election.cluster_state import ClusterView
-from crier.inspect.speaker_documents import GatewayStatus
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.gateways import Gateway
 from speaker.features.symmetric_routing.gateway_probes import GatewayProbes

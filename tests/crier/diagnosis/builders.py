@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
+from crier.documents.speaker_documents import KernelRoute, PortCheck, SpeakerBgpSession, SpeakerInterface
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import KernelRoute, PortCheck, SpeakerBgpSession, SpeakerInterface
 from crier.kube.model.endpoints import EndpointPort
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.service import ServicePort

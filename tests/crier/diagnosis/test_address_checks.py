@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from crier.diagnosis.checks.vip.all_vips import vip_lines
+from crier.documents.speaker_documents import KernelRoute, SpeakerInterface
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
 from crier.kube.model.node_facts import NodeFacts
 from tests.crier.diagnosis.builders import WEB, with_host
 from tests.crier.diagnosis.findings import only_problem, worst_states

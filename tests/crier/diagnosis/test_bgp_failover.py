@@ -19,8 +19,8 @@ from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
+from crier.documents.speaker_documents import DataPlaneStatus, KeepingStatus, SpeakerBgpSession
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import DataPlaneStatus, KeepingStatus, SpeakerBgpSession
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bgppeer import BgpPeerObject
 from tests.crier.diagnosis.builders import with_sessions

@@ -7,7 +7,7 @@ import pytest
 
 from crier.diagnosis.bgp_routes import RouteReceivers
 from crier.diagnosis.overview import overview
-from crier.inspect.speaker_documents import SpeakerBgpSession
+from crier.documents.speaker_documents import SpeakerBgpSession
 from crier.kube.model.bgppeer import BgpPeerObject
 from tests.crier.diagnosis.builders import ESTABLISHED, with_sessions
 from tests.crier_cli.builders import NODES, cluster

@@ -29,8 +29,7 @@ from crier.diagnosis.checks.survey import DeclaredCheck
 from crier.diagnosis.diagnose import ALL_CHECKS
 from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.overview import overview
-from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     ControlPlaneStatus,
     DataPlaneStatus,
     HinderedServices,
@@ -40,6 +39,7 @@ from crier.inspect.speaker_documents import (
     SpeakerInterface,
     SpeakerMember,
 )
+from crier.inspect.cluster import ClusterState
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.announcement import WHY
 from crier.kube.model.timestamps import format_time

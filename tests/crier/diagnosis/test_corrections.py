@@ -13,8 +13,8 @@ from dataclasses import replace
 import pytest
 
 from crier.diagnosis.overview import overview
+from crier.documents.speaker_documents import ControllerDocument, Mistake
 from crier.inspect.cluster import ClusterState, Controller
-from crier.inspect.speaker_documents import ControllerDocument, Mistake
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.states import ConfigurationState
 from tests.crier_cli.builders import change_documents, cluster, doctor_checks, pod

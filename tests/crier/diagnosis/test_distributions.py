@@ -20,12 +20,12 @@ from crier import diagnosis
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.node_commands import adapt_commands
-from crier.diagnosis.obstacles import explain_no_candidate
+from crier.documents.lan_document import LanConnection
+from crier.documents.obstacles import explain_no_candidate
+from crier.documents.speaker_documents import KubeProxyStatus, SpeakerInterface
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceDecision
 from crier.inspect.cluster import Controller, Speaker
-from crier.inspect.lan_document import LanConnection
 from crier.inspect.objects import ProgramPod
-from crier.inspect.speaker_documents import KubeProxyStatus, SpeakerInterface
 from crier.kube.model.distributions import DISTRIBUTIONS
 from crier.kube.model.node import EXCLUDE_LABEL
 from crier.ops.remedies import node_remedy

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from crier.diagnosis.overview import overview
+from crier.documents.speaker_documents import DataPlaneStatus, KeepingStatus, SpeakerMember
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import DataPlaneStatus, KeepingStatus, SpeakerMember
 from crier.kube.model.timestamps import format_time
 from crier.ops.silences import RecentSilences
 from tests.crier_cli.builders import NODES, change_documents, cluster

@@ -29,8 +29,7 @@ from crier.diagnosis.checks.vip.endpoints import count_pods
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.overview import overview
-from crier.inspect.cluster import ClusterState, Controller
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     KeepingStatus,
     KernelRoute,
     KubeProxyStatus,
@@ -38,6 +37,7 @@ from crier.inspect.speaker_documents import (
     SpeakerBgpSession,
     SpeakerInterface,
 )
+from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.endpoints import Endpoint
 from crier.ops.remedies import Remedy

@@ -18,10 +18,10 @@ import pytest
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.checks.vip.health import judge_health
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.kube_proxy import MAX_STATUS_AGE
 from crier.diagnosis.observations import MAX_REPLY_AGE, Observations, RouteFault
 from crier.diagnosis.vip_health import VipHealth
-from crier.inspect.speaker_documents import (
+from crier.documents.kube_proxy import MAX_STATUS_AGE
+from crier.documents.speaker_documents import (
     Connection,
     HostDocument,
     KubeProxyStatus,

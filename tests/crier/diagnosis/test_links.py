@@ -19,8 +19,7 @@ from msgspec.structs import replace as change
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.overview import overview
-from crier.inspect.cluster import Speaker
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     BalancingStatus,
     CannotServe,
     KeepingStatus,
@@ -29,6 +28,7 @@ from crier.inspect.speaker_documents import (
     SpeakerBgpSession,
     SpeakerInterface,
 )
+from crier.inspect.cluster import Speaker
 from tests.crier.diagnosis.builders import (
     MAC,
     OTHER_MAC,

@@ -8,8 +8,7 @@ from dataclasses import replace
 import pytest
 
 from crier.diagnosis.checks.node_death import describe_node_death, recommend_graceful_shutdown
-from crier.inspect.cluster import Controller
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     AvoidedPods,
     ControllerDocument,
     DataPlaneStatus,
@@ -17,6 +16,7 @@ from crier.inspect.speaker_documents import (
     NetfilterUse,
     SpeakerInterface,
 )
+from crier.inspect.cluster import Controller
 from crier.kube.model.distributions import recognize_distribution
 from crier_cli.why.command import explain
 from crier_cli.why.explanation import choose_steps

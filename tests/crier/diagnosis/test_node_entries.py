@@ -11,8 +11,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crier.diagnosis.checks.vip.all_vips import vip_lines
+from crier.documents.speaker_documents import EgressStatus
 from crier.election.reasons import ServedByNode
-from crier.inspect.speaker_documents import EgressStatus
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import Counters
 from crier.kube.model.service import ServicePort

@@ -15,7 +15,7 @@ from typing import Any
 
 from crier.diagnosis.checks.vip.unannounced import explain_obstacle
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.obstacles import explain_no_candidate
+from crier.documents.obstacles import explain_no_candidate
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceDecision, WithoutSpeaker
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.endpoints import Endpoint, EndpointSlice

@@ -24,7 +24,7 @@ from bgp_lite.wire.messages import Notification
 from crier.diagnosis.lines import VersionLine
 from crier.diagnosis.overview import Overview, overview
 from crier.diagnosis.vips import VipLine
-from crier.inspect.speaker_documents import ControllerDocument, DataPlaneStatus, SpeakerBgpSession
+from crier.documents.speaker_documents import ControllerDocument, DataPlaneStatus, SpeakerBgpSession
 from crier.inspect.surroundings import ObjectName
 from crier.kube.model.states import ServiceBgpStatus, ServiceL2Status
 from speaker.controlplane.bgp.backend import with_error

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from crier.diagnosis.diagnose import diagnose
-from crier.inspect.speaker_documents import GatewayStatus, KernelRoute, SpeakerInterface
+from crier.documents.speaker_documents import GatewayStatus, KernelRoute, SpeakerInterface
 from tests.crier.diagnosis.builders import with_host
 from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.builders import NODES, change_documents, cluster

@@ -16,7 +16,7 @@ import pytest
 from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.spread import plan_rebalancing
-from crier.inspect.speaker_documents import CannotServe, FailedTest, KernelRoute, SpeakerMember
+from crier.documents.speaker_documents import CannotServe, FailedTest, KernelRoute, SpeakerMember
 from crier.kube.model.node_facts import NodeFacts
 from crier_cli.simulate import simulate
 from tests.crier.diagnosis.builders import WEB, with_host

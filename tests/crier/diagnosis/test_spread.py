@@ -25,9 +25,9 @@ from crier.diagnosis.even_counts import Mobility, spread_evenly
 from crier.diagnosis.lines import node_lines
 from crier.diagnosis.overview import overview
 from crier.diagnosis.spread import plan_rebalancing
+from crier.documents.speaker_documents import SpeakerMember
 from crier.election.ranking import Doubt, Reason
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import SpeakerMember
 from tests.crier_cli.builders import NODES, change_documents, change_vips, cluster, cordon, with_avoided_node
 from tests.speaker.controlplane.builders import endpoint, slice_of
 

@@ -11,8 +11,8 @@ import pytest
 
 from crier.diagnosis.overview import overview
 from crier.diagnosis.transitions import TRANSITION_TIME
+from crier.documents.speaker_documents import ControllerDocument, HinderedServices
 from crier.inspect.cluster import Controller
-from crier.inspect.speaker_documents import ControllerDocument, HinderedServices
 from crier.kube.model.move_history import PastMove, format_history
 from crier.kube.model.states import ServiceL2Status
 from crier.kube.model.timestamps import format_time

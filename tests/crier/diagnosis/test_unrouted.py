@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from crier.diagnosis.obstacles import Fix, describe_obstacle
 from crier.diagnosis.overview import overview
+from crier.documents.obstacles import Fix, describe_obstacle
+from crier.documents.speaker_documents import HinderedServices, Mistake
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import HinderedServices, Mistake
 from crier_cli.why.command import explain
 from speaker.controlplane.bgp.reasons import find_unrouted
 from tests.crier_cli.builders import NODES, change_documents, cluster

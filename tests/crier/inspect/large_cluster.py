@@ -23,11 +23,9 @@ from msgspec.structs import replace
 
 from bench.large.objects import SUBNET, SYSTEM, address_node, name_node
 from bench.workloads import mixed_cluster
-from crier.inspect import speaker_documents
-from crier.inspect.lan_document import LanDocument
-from crier.inspect.pod_client import Unreachable, Via
-from crier.inspect.reader import ClusterReader, ReadOptions
-from crier.inspect.speaker_documents import (
+from crier.documents import speaker_documents
+from crier.documents.lan_document import LanDocument
+from crier.documents.speaker_documents import (
     ControllerDocument,
     ControlPlaneStatus,
     DataPlaneStatus,
@@ -41,6 +39,8 @@ from crier.inspect.speaker_documents import (
     SpeakerInterface,
     WhyDocument,
 )
+from crier.inspect.pod_client import Unreachable, Via
+from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.kube.errors import NotFound
 from crier.kube.pages import Page
 from crier_cli.common.election import elect

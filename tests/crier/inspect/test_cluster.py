@@ -16,9 +16,9 @@ import msgspec
 import pytest
 
 from crier.diagnosis.overview import overview
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.reader import ClusterReader, ReadOptions, clock_skew
-from crier.inspect.speaker_documents import SpeakerDocument
 from tests.crier.diagnosis.builders import with_gossip_ports
 from tests.crier_cli.builders import cluster, host, pod
 

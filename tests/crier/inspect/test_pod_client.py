@@ -21,6 +21,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from crier.documents.speaker_documents import MAX_DOCUMENT, SpeakerDocument
 from crier.inspect.pod_client import (
     MAX_AT_ONCE,
     NO_ACCESS,
@@ -30,7 +31,6 @@ from crier.inspect.pod_client import (
     Unreachable,
     Via,
 )
-from crier.inspect.speaker_documents import MAX_DOCUMENT, SpeakerDocument
 from crier.kube.client import MAX_CONCURRENT, Api
 from crier.kube.errors import ApiError, Forbidden, unavailable
 from crier.ops.http import selfsigned

@@ -19,12 +19,9 @@ from allocator.features.page.serve import StatusPage
 from bench.large.objects import SYSTEM
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.overview import overview
-from crier.inspect.cluster import Controller, Speaker
-from crier.inspect.pod_client import NO_ACCESS
-from crier.inspect.port_clients import FAILING, PortClients
-from crier.inspect.profiles import MAX_CHANGING, SMALL_CLUSTER
-from crier.inspect.reader import ReadOptions
-from crier.inspect.speaker_documents import (
+from crier.documents.port_clients import FAILING, PortClients
+from crier.documents.profiles import MAX_CHANGING, SMALL_CLUSTER
+from crier.documents.speaker_documents import (
     AvoidedPods,
     EgressProblem,
     EgressService,
@@ -36,6 +33,9 @@ from crier.inspect.speaker_documents import (
     KubeProxyStatus,
     Mistake,
 )
+from crier.inspect.cluster import Controller, Speaker
+from crier.inspect.pod_client import NO_ACCESS
+from crier.inspect.reader import ReadOptions
 from crier.ops.containment import Failure
 from crier.ops.silences import RecentSilences
 from crier_cli import doctor, status

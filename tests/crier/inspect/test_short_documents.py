@@ -20,13 +20,13 @@ import trio
 
 from crier.diagnosis.message import to_json_type
 from crier.diagnosis.overview import overview
-from crier.inspect import speaker_documents
+from crier.documents import speaker_documents
+from crier.documents.speaker_documents import SpeakerDocument, WhyDocument
 from crier.inspect.cluster import ClusterState
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.reader import LAN_CHECKERS, ClusterReader, ReadOptions
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
-from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
 from crier.kube.model.node_facts import NodeFacts
 from crier.ops.clock import unix_time
 from crier_cli.common.election import elect, read_availability

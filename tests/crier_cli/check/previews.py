@@ -4,8 +4,8 @@ import json
 from dataclasses import replace
 
 from allocator.config.validation import DECODERS
+from crier.documents.speaker_documents import HostDocument, SpeakerInterface
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import HostDocument, SpeakerInterface
 from crier.kube import resources as api
 from crier.kube.model.node_facts import NodeFacts
 from crier_cli.check.apply import LAST_APPLIED

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
+from crier.documents.speaker_documents import SpeakerDocument, SpeakerVip
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.speaker_documents import SpeakerDocument, SpeakerVip
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.node import Node
 from crier.kube.resources import NODES

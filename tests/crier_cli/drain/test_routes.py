@@ -20,9 +20,7 @@ import trio
 import trio.testing
 
 from crier.diagnosis.address_groups import AddressGroup
-from crier.inspect.cluster import Speaker
-from crier.inspect.pod_client import Unreachable
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     BgpPlacement,
     RoutesDocument,
     ServicePlacement,
@@ -31,6 +29,8 @@ from crier.inspect.speaker_documents import (
     SpeakerRoute,
     WhyDocument,
 )
+from crier.inspect.cluster import Speaker
+from crier.inspect.pod_client import Unreachable
 from crier_cli.common.command import Command
 from crier_cli.drain import routes
 from crier_cli.drain.steps import POLL_INTERVAL, ROUTES_UNKNOWN, CheckResult, wait_for_check

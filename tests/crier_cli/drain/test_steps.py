@@ -13,10 +13,10 @@ from typing import Any
 import trio
 
 from crier.diagnosis.address_groups import AddressGroup
+from crier.documents.speaker_documents import SpeakerDocument, SpeakerVip
 from crier.inspect.cluster import Speaker
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.speaker_documents import SpeakerDocument, SpeakerVip
 from crier_cli.common import address_query
 from crier_cli.drain import steps
 from tests.crier_cli.builders import pod

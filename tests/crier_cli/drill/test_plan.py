@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from crier.inspect.speaker_documents import SpeakerMember
+from crier.documents.speaker_documents import SpeakerMember
 from crier_cli.common.command import CliError
 from crier_cli.common.exit_status import Exit
 from crier_cli.drill.plan import choose_target, describe_duties, make_plan

@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from crier.inspect.speaker_documents import BgpPlacement, DataPlaneStatus, ServicePlacement, WhyDocument
+from crier.documents.speaker_documents import BgpPlacement, DataPlaneStatus, ServicePlacement, WhyDocument
 from crier.kube.client import Api
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NAMESPACES, NETWORK_POLICIES, PODS

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crier.inspect.port_clients import ON_LAN, SERVED, UNREPLIED, PortClients
+from crier.documents.port_clients import ON_LAN, SERVED, UNREPLIED, PortClients
 from crier_cli.why import command
 from tests.crier_cli.builders import change_documents
 

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 from crier.diagnosis.admission import Admissions
+from crier.documents.lan_document import LanConnection
+from crier.documents.speaker_documents import Connection
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.speaker_documents import Connection
 from crier.kube.model.network_policy import NetworkPolicy
 from crier_cli.why.command import explain
 from crier_cli.why.explanation import Explanation

@@ -24,10 +24,8 @@ from crier.diagnosis.causes import rank
 from crier.diagnosis.checks.survey import DeclaredCheck, Survey
 from crier.diagnosis.finding import Finding, Subject, Symptom, make_subjects
 from crier.diagnosis.overview import overview
-from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import (
+from crier.documents.lan_document import LanConnection
+from crier.documents.speaker_documents import (
     AvoidedPods,
     BalancingStatus,
     EgressStatus,
@@ -35,6 +33,8 @@ from crier.inspect.speaker_documents import (
     KernelRoute,
     Mistake,
 )
+from crier.inspect.cluster import ClusterState
+from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.kube.model.service import ServicePort
 from crier.kube.model.timestamps import format_time
 from crier.ops.containment import Failure

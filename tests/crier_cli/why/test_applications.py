@@ -11,9 +11,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from crier.inspect.lan_document import LanConnection
+from crier.documents.lan_document import LanConnection
+from crier.documents.speaker_documents import CONNECTION_REFUSED, Connection, KeepingStatus, KernelRoute
 from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import CONNECTION_REFUSED, Connection, KeepingStatus, KernelRoute
 from crier.kube.model.service import ServicePort
 from crier.net import tcp_check
 from crier_cli.common.command import Command

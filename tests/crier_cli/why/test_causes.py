@@ -13,9 +13,9 @@ from crier.diagnosis.checks.vip.serving_nodes import judge_serving_nodes
 from crier.diagnosis.observer import observe_vips
 from crier.diagnosis.overview import overview
 from crier.diagnosis.vip_health import VipHealth
-from crier.inspect.lan_document import LanConnection
+from crier.documents.lan_document import LanConnection
+from crier.documents.speaker_documents import Connection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import Connection
 from crier.kube.model.endpoints import EndpointPort
 from crier.kube.model.service import ServicePort
 from tests.crier.diagnosis.builders import (

@@ -20,10 +20,10 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from crier.inspect.lan_document import LanConnection
+from crier.documents.lan_document import LanConnection
+from crier.documents.speaker_documents import KernelRoute, SpeakerInterface
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.reader import ReadOptions
-from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
 from crier.net import tcp_check
 from crier.net.route_lookup import NextHop
 from crier_cli import doctor

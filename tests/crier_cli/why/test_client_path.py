@@ -14,8 +14,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crier.diagnosis.checks.vip.all_vips import vip_lines
+from crier.documents.lan_document import LanConnection
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier_cli.why.client_path import ClientPath
 from crier_cli.why.command import explain

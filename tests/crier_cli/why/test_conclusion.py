@@ -17,9 +17,9 @@ from dataclasses import replace
 import pytest
 from msgspec.structs import replace as change
 
-from crier.inspect.lan_document import LanConnection
+from crier.documents.lan_document import LanConnection
+from crier.documents.speaker_documents import Connection, KernelRoute, PortCheck, ServicePlacement
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import Connection, KernelRoute, PortCheck, ServicePlacement
 from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import with_host
 from tests.crier_cli.builders import cluster, with_why

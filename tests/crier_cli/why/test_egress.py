@@ -20,14 +20,14 @@ import pytest
 from msgspec.structs import replace as change
 
 from crier.diagnosis.overview import overview
-from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     EgressAddress,
     EgressProblem,
     EgressService,
     EgressStatus,
     GatewayStatus,
 )
+from crier.inspect.cluster import ClusterState, Speaker
 from crier_cli.common.election import elect, elect_after_failure
 from crier_cli.drain.command import count_outgoing
 from crier_cli.why.command import explain

@@ -10,10 +10,10 @@ from dataclasses import replace
 import pytest
 
 from crier.diagnosis.overview import overview
+from crier.documents.lan_document import LanConnection
+from crier.documents.speaker_documents import HinderedServices, KernelRoute, Mistake
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import HinderedServices, KernelRoute, Mistake
 from crier_cli.common.exit_status import Exit
 from crier_cli.why.command import explain
 from crier_cli.why.explanation import Explanation

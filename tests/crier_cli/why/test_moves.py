@@ -13,8 +13,8 @@ from dataclasses import replace
 import pytest
 
 from crier.diagnosis.overview import overview
+from crier.documents.speaker_documents import KeepingStatus
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import KeepingStatus
 from crier.kube.model.endpoints import Endpoint
 from crier.kube.model.move_history import PastMove
 from crier_cli.why.command import explain

@@ -21,11 +21,11 @@ from typing import get_args
 import pytest
 
 from crier.diagnosis.scales import PortOutcome
+from crier.documents.lan_document import MAX_PORTS, LanConnection
+from crier.documents.port_clients import PortClients
+from crier.documents.speaker_documents import Connection
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import MAX_PORTS, LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
-from crier.inspect.port_clients import PortClients
-from crier.inspect.speaker_documents import Connection
 from crier.kube.model.endpoints import Endpoint, EndpointPort
 from crier.kube.model.service import ServicePort
 from crier_cli.common.exit_status import Exit

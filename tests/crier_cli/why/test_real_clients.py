@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from crier.diagnosis.overview import overview
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.port_clients import PortClients
+from crier.documents.lan_document import LanConnection
+from crier.documents.port_clients import PortClients
 from crier.kube.model.service import ServicePort
 from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import WEB, with_host, with_service_ports

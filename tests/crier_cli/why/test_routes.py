@@ -12,9 +12,9 @@ from dataclasses import replace
 
 import pytest
 
-from crier.inspect.lan_document import LanConnection
+from crier.documents.lan_document import LanConnection
+from crier.documents.speaker_documents import KernelRoute
 from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import KernelRoute
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import ESTABLISHED, WEB, with_gossip_ports, with_host, with_sessions

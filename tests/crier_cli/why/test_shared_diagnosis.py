@@ -12,12 +12,12 @@ import pytest
 from crier.diagnosis.causes import link_effects_to_causes
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.message import Message
-from crier.diagnosis.obstacles import Fix
 from crier.diagnosis.overview import overview
+from crier.documents.lan_document import LanConnection
+from crier.documents.obstacles import Fix
+from crier.documents.speaker_documents import NO_ROUTE, Connection, FailedTest, HinderedServices
 from crier.inspect.cluster import Controller
-from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import NO_ROUTE, Connection, FailedTest, HinderedServices
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import ServicePort

@@ -16,9 +16,8 @@ from ipaddress import ip_address, ip_network
 import pytest
 from msgspec.structs import replace as change
 
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import (
+from crier.documents.lan_document import LanConnection
+from crier.documents.speaker_documents import (
     BgpPlacement,
     Connection,
     FailedTest,
@@ -26,6 +25,7 @@ from crier.inspect.speaker_documents import (
     KeepingStatus,
     ServicePlacement,
 )
+from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.dynamic_pools import DynamicState, Grant, WantedLease
 from crier.kube.model.node_facts import NodeFacts

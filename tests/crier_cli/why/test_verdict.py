@@ -20,11 +20,11 @@ from msgspec.structs import replace as change
 
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.scales import decide_verdict
+from crier.documents.lan_document import LanConnection
+from crier.documents.port_clients import PortClients
+from crier.documents.speaker_documents import Connection, GatewayStatus, KernelRoute, WhyDocument
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.inspect.port_clients import PortClients
-from crier.inspect.speaker_documents import Connection, GatewayStatus, KernelRoute, WhyDocument
 from crier.kube.model.service import ServicePort
 from crier_cli.why.client_location import Machine, find_location
 from crier_cli.why.explanation import Explanation

@@ -18,10 +18,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from crier.diagnosis.overview import overview
-from crier.inspect.cluster import Controller
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.local_probe import ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import (
+from crier.documents.lan_document import LanConnection
+from crier.documents.speaker_documents import (
     Connection,
     ControllerDocument,
     HinderedServices,
@@ -31,6 +29,8 @@ from crier.inspect.speaker_documents import (
     SpeakerBgpSession,
     WhyDocument,
 )
+from crier.inspect.cluster import Controller
+from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.node_facts import NodeFacts

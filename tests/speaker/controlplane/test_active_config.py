@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from ipaddress import IPv6Network
 
-from crier.inspect.speaker_documents import Mistake
+from crier.documents.speaker_documents import Mistake
 from crier.kube.model.dynamic_pools import DynamicState
 from crier.kube.model.states import CONFIGURATION_ERROR, RECONCILED, UNKNOWN_ERROR, make_validity_condition
 from crier.policy.dynamic_pools import resolve_pools

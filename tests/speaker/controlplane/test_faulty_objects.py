@@ -19,8 +19,8 @@ from hypothesis import strategies as st
 
 from allocator.controller import Controller
 from allocator.steps import run_at_once
+from crier.documents.speaker_documents import Mistake
 from crier.election.candidates import ServiceOptions
-from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import L2AdvertisementObject
 from crier.kube.model.bfdprofile import BfdProfileObject
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject

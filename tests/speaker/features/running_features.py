@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from crier.inspect.speaker_documents import GatewayStatus
+from crier.documents.speaker_documents import GatewayStatus
 from crier.kube import resources
 from crier.kube.model.incidents import Connections
 from crier.kube.model.names import speaker_object_name

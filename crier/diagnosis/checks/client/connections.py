@@ -27,10 +27,10 @@ from crier.diagnosis.finding import Finding, Symptom, make_subjects, step_findin
 from crier.diagnosis.observer import find_internal_ips, is_off_subnet
 from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import VipLine
+from crier.documents.lan_document import LanConnection
+from crier.documents.port_clients import ON_LAN, ROUTED, PortClients
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import REACH_APPLICATION, ClientLocation, LocalProbe
-from crier.inspect.port_clients import ON_LAN, ROUTED, PortClients
 from crier.ops.remedies import Remedy, format_command, node_remedy, target_port_remedy, tcpdump_remedy
 from crier.ops.text import short_list
 from crier.policy.network_policy import is_within

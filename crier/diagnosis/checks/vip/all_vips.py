@@ -20,13 +20,13 @@ from crier.diagnosis.finding import Finding
 from crier.diagnosis.node_commands import adapt_commands
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.observer import observe_vips
-from crier.diagnosis.obstacles import Fix, read_fix
 from crier.diagnosis.transitions import IN_TRANSITION, may_be_transition
 from crier.diagnosis.vip_health import VipHealth, unhealthy
 from crier.diagnosis.vips import OTHER_PROTOCOL, VipLine, make_vip_line
+from crier.documents.obstacles import Fix, read_fix
+from crier.documents.speaker_documents import HinderedServices
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import HinderedServices
 from crier.kube.model.endpoints import EndpointSlice, has_usable_endpoint
 from crier.kube.model.states import ServiceStatus
 from crier.ops.text import short_list

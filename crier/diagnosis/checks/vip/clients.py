@@ -1,8 +1,8 @@
 """Judges a VIP by its real clients, whose attempts and replies the nodes count.
 
 `health.judge_health` calls this module last, if nothing else is wrong with the VIP.  Only the nodes that get
-its new connections count.  `crier/inspect/port_clients.py` explains their reports.  Without a report, nothing
-is known: the VIP has no clients, the node has no BPF program, or its speaker is older.
+its new connections count.  `crier/documents/port_clients.py` explains their reports.  Without a report,
+nothing is known: the VIP has no clients, the node has no BPF program, or its speaker is older.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from crier.diagnosis.checks.vip.serving_nodes import NO_LISTENER
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, unhealthy
-from crier.inspect.port_clients import FAILING, PARTIAL, SERVED, PortClients
+from crier.documents.port_clients import FAILING, PARTIAL, SERVED, PortClients
 from crier.ops.remedies import Remedy, format_command, target_port_remedy, tcpdump_remedy
 from crier.ops.text import format_age, format_ranges
 

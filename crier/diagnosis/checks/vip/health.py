@@ -33,7 +33,7 @@ from crier.diagnosis.checks.vip.stale_cache import STALE_CACHE, find_stale_cache
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, symptom_between, symptom_finding, unhealthy
-from crier.inspect.speaker_documents import HostDocument, SpeakerVip
+from crier.documents.speaker_documents import HostDocument, SpeakerVip
 from crier.ops.remedies import (
     DOCTOR_COMMAND,
     Remedy,

@@ -16,10 +16,10 @@ from typing import Final
 
 from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.metallb_messages import read_mistake
-from crier.diagnosis.obstacles import Fix
 from crier.diagnosis.vips import VipLine
+from crier.documents.obstacles import Fix
+from crier.documents.speaker_documents import Mistake
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import AdvertisementSpecWire, read_l2_advertisements
 from crier.kube.model.pool import read_pools
 from crier.ops.remedies import Remedy, kubectl_edit_command

@@ -18,10 +18,10 @@ from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.finding import Finding, Symptom, make_subjects
-from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.vip_health import VipHealth, symptom_between, unhealthy
-from crier.inspect.speaker_documents import CONNECTION_REFUSED, NO_ROUTE, Connection
+from crier.documents.kube_proxy import kube_proxy_problem
+from crier.documents.speaker_documents import CONNECTION_REFUSED, NO_ROUTE, Connection
 from crier.kube.model.distributions import Distribution
 from crier.ops.remedies import (
     Remedy,

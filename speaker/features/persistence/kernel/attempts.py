@@ -11,7 +11,7 @@ from ipaddress import ip_network
 from itertools import islice
 from typing import Final
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from speaker.features.persistence.kernel.keys import port_key, to_16_bytes
 from speaker.features.persistence.kernel.layout import ATTEMPTS, Attempts, Subnet
 from speaker.features.persistence.kernel.program import PersistenceProgram

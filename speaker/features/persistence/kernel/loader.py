@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from crier.inspect.bpf_problems import BpfProblem, ProblemCode
+from crier.documents.bpf_problems import BpfProblem, ProblemCode
 from crier.net.ebpf import libbpf
 from crier.net.ebpf.calls import Map
 from crier.ops import capabilities

@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence, Sized
 from itertools import islice
 from typing import Final, NamedTuple, TypeAlias
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from speaker.features.persistence.kernel.keys import Contents, Entries
 from speaker.features.persistence.kernel.layout import Block, BlockKey, Bound, SharingKey
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id

@@ -34,12 +34,12 @@ from crier.diagnosis.lines import PoolLine
 from crier.diagnosis.message import Message
 from crier.diagnosis.overview import Overview, Problem, overview
 from crier.diagnosis.vips import VipLine
+from crier.documents.port_clients import PortClients
+from crier.documents.speaker_documents import SpeakerMember
 from crier.inspect import reader
 from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.pod_client import PodClient, Unreachable, Via
-from crier.inspect.port_clients import PortClients
 from crier.inspect.reader import ClusterReader
-from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.model.incidents import Incident, Kind

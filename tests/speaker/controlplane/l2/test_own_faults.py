@@ -7,7 +7,7 @@ node a: `unable` lists the networks in which its interfaces are down; `lacks_kub
 
 import pytest
 
-from crier.inspect.speaker_documents import CannotServe
+from crier.documents.speaker_documents import CannotServe
 from speaker.controlplane.l2.own_faults import list_own_faults
 from speaker.ipc.availability import Serving
 from speaker.ipc.dataplane_state import DataPlaneState

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from crier.inspect.move_tests import Tally
+from crier.documents.move_tests import Tally
 from speaker.controlplane.node_tests.compare import count_pods, is_worse, measure_gap
 from speaker.controlplane.node_tests.ports import choose_ports, count_syns
 from tests.speaker.controlplane.builders import endpoint, service, slice_of

@@ -11,8 +11,8 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 from msgspec.structs import replace
 
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import Tally, Verdict
+from crier.documents.lan_document import LanConnection
+from crier.documents.move_tests import Tally, Verdict
 from crier.net import lan_client
 from crier.net.lan_client import Reply
 from crier.net.packets import ip_to_bytes

@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 import trio
 
-from crier.inspect.lan_document import LanConnection
-from crier.inspect.move_tests import Tally, Verdict
+from crier.documents.lan_document import LanConnection
+from crier.documents.move_tests import Tally, Verdict
 from crier.net.lan_client import reserve_silent_ports
 from crier.net.packets import ip_to_bytes
 from lab.host import netns

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import trio
 
-from crier.inspect.speaker_documents import Connection
+from crier.documents.speaker_documents import Connection
 from crier.ops.http.server import REQUEST_TIMEOUT, Queried
 from speaker.controlplane.pages import handlers
 from speaker.controlplane.pages.service_check import DATAGRAM_TIMEOUT, LAN_TIMEOUT

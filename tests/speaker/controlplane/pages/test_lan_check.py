@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from crier.documents.lan_document import MAX_PORTS, MAX_TARGETS
 from crier.election.reasons import NotAnnounceable
-from crier.inspect.lan_document import MAX_PORTS, MAX_TARGETS
 from speaker.controlplane.pages.lan_check import find_targets
 from tests.speaker.controlplane.pages.builders import planned
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import trio
 
-from crier.inspect.profiles import MAX_CHANGING, SMALL_CLUSTER
-from crier.inspect.speaker_documents import SpeakerDocument, decode
+from crier.documents.profiles import MAX_CHANGING, SMALL_CLUSTER
+from crier.documents.speaker_documents import SpeakerDocument, decode
 from speaker.controlplane.pages.profile import REVIEW_INTERVAL, START_TIME
 from speaker.ipc.messages import Members, MemberStatus, NodeAddresses, PublishProfile
 from tests.speaker.controlplane.lab import announcing, open_cluster

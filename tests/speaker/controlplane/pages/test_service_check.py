@@ -19,8 +19,8 @@ import msgspec
 import pytest
 import trio
 
-from crier.inspect.lan_document import MAX_PORTS, LanConnection
-from crier.inspect.speaker_documents import Connection
+from crier.documents.lan_document import MAX_PORTS, LanConnection
+from crier.documents.speaker_documents import Connection
 from crier.kube.model.endpoints import Endpoint, EndpointPort, EndpointSlice
 from crier.kube.model.service import ServicePort
 from crier.net import kube_proxy

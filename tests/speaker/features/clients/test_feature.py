@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from crier.inspect.move_tests import Tally
-from crier.inspect.port_clients import Port
-from crier.inspect.speaker_documents import SpeakerDocument
+from crier.documents.move_tests import Tally
+from crier.documents.port_clients import Port
+from crier.documents.speaker_documents import SpeakerDocument
 from crier.kube.model.service import Service, ServicePort
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.clients import feature

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from speaker.features.clients.history import PortHistory
 from speaker.features.persistence.kernel.layout import Attempts
 

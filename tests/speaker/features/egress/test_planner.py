@@ -16,9 +16,9 @@ from ipaddress import ip_address, ip_network
 import msgspec
 import pytest
 
+from crier.documents.port_clients import Port
 from crier.election.candidates import ServiceOptions
 from crier.election.unready_senders import UnreadySenders
-from crier.inspect.port_clients import Port
 from crier.kube.model.local_pod import LocalPod
 from speaker.controlplane.l2.plan import plan
 from speaker.features.egress import report

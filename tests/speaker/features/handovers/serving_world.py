@@ -19,8 +19,8 @@ import pytest
 import trio
 
 from allocator.placement.endpoint_index import PodNodes, SliceSummary
+from crier.documents.lan_document import LanConnection
 from crier.election.candidates import ServiceOptions
-from crier.inspect.lan_document import LanConnection
 from crier.kube.model.states import ServiceL2Status
 from crier.ops.clock import unix_time
 from speaker.controlplane.l2.plan import L2Planner

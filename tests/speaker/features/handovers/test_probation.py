@@ -12,7 +12,7 @@ from itertools import cycle
 
 import pytest
 
-from crier.inspect.move_tests import Tally
+from crier.documents.move_tests import Tally
 from crier.kube.model.states import MAX_LISTED
 from crier.net import conntrack
 from speaker.features.handovers import attempts, former_owner

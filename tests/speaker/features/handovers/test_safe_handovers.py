@@ -15,11 +15,11 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 from msgspec.structs import replace as replace_field
 
+from crier.documents.move_tests import Verdict
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration
 from crier.election.move_causes import MoveCause
 from crier.election.ranking import Doubt, Reason
-from crier.inspect.move_tests import Verdict
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION, NODE_ANNOTATION
 from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided
 from crier.kube.model.service import ServicePort

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from crier.diagnosis.incidents import describe_incidents, group_repetitions, summarize_group
-from crier.inspect.speaker_documents import SpeakerBgpSession
+from crier.documents.speaker_documents import SpeakerBgpSession
 from crier.kube.model.incidents import MAX_REPORTED, MAX_WITNESSES, Cause, Connections, Kind, digest
 from crier.kube.model.node import Node
 from crier.policy.incidents import merge_reports

@@ -6,7 +6,7 @@ import os
 import random
 from pathlib import Path
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from speaker.features.persistence import contents
 from speaker.features.persistence.kernel import loader, shares
 from speaker.features.persistence.kernel.flows import FlowTables

@@ -11,7 +11,7 @@ import pytest
 from scapy.layers.inet import ICMP, TCP, UDP
 from scapy.layers.inet6 import ICMPv6DestUnreach
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from speaker.features.persistence.kernel.attempts import MAX_SINGLE_LOOKUPS, AttemptCounters
 from speaker.features.persistence.kernel.keys import port_key
 from speaker.features.persistence.kernel.layout import Attempts, Mode, Signal

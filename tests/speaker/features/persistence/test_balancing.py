@@ -23,7 +23,7 @@ from contextlib import closing
 import pytest
 from scapy.layers.inet import IP, UDP, fragment
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from lab.host import netns
 from speaker.features.persistence.kernel import shares
 from speaker.features.persistence.kernel.layout import Signal

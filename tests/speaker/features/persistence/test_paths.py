@@ -22,7 +22,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from speaker.features.persistence.kernel.keys import index_key
 from speaker.features.persistence.kernel.layout import Order, Peer, PeerKey
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id

@@ -17,8 +17,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from crier.documents.port_clients import Port
 from crier.election.candidates import ServiceOptions
-from crier.inspect.port_clients import Port
 from crier.kube.model.service import ServicePort
 from speaker.controlplane.l2.plan import L2Planner, plan
 from speaker.features.persistence import vips

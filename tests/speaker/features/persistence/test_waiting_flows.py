@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import pytest
 
-from crier.inspect.port_clients import Port
+from crier.documents.port_clients import Port
 from speaker.features.persistence.kernel.layout import PortFlag
 from speaker.features.persistence.vips import NO_SILENCE, ServiceReader, Silence
 from tests.speaker.controlplane.builders import endpoint

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from crier.inspect.move_tests import Tally
-from crier.inspect.port_clients import Port
+from crier.documents.move_tests import Tally
+from crier.documents.port_clients import Port
 from speaker.features.serving.clients import FailingClients
 from speaker.ipc.messages import TcpPort
 

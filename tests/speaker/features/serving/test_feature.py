@@ -8,9 +8,9 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from crier.inspect.move_tests import Tally
-from crier.inspect.port_clients import Port
-from crier.inspect.speaker_documents import FailedTest, SpeakerDocument
+from crier.documents.move_tests import Tally
+from crier.documents.port_clients import Port
+from crier.documents.speaker_documents import FailedTest, SpeakerDocument
 from speaker.features.serving import feature
 from speaker.ipc.messages import AskForTests, FailingPorts, TcpPort
 from speaker.ipc.verdicts import NodeVerdict, VerdictKind

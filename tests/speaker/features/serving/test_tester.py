@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crier.inspect.move_tests import Tally
+from crier.documents.move_tests import Tally
 from speaker.features.serving import tester
 from speaker.features.serving.tester import MAX_ROUNDS, RETEST_ROUNDS, TRIAL_SYNS
 from speaker.ipc.messages import FailingPorts

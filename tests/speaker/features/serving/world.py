@@ -17,9 +17,9 @@ from collections import Counter, defaultdict
 from dataclasses import replace
 from itertools import groupby
 
+from crier.documents.move_tests import Tally
+from crier.documents.port_clients import Port
 from crier.election.candidates import ServiceOptions
-from crier.inspect.move_tests import Tally
-from crier.inspect.port_clients import Port
 from crier.net.packets import ip_to_bytes
 from speaker.controlplane.l2.plan import L2Plan, L2Planner
 from speaker.dataplane.desired_state import DecodedState

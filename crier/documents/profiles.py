@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from crier.inspect.speaker_documents import (
+from crier.documents.speaker_documents import (
     AvoidedPods,
     ControlPlaneStatus,
     SpeakerBgpSession,

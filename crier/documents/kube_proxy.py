@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from crier.inspect.speaker_documents import KubeProxyStatus
+from crier.documents.speaker_documents import KubeProxyStatus
 
 MAX_STATUS_AGE: Final = 60.0
 """Seconds for which a reported state counts.  Speakers poll every few seconds."""

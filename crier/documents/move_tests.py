@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from crier.inspect.lan_document import LanConnection
+from crier.documents.lan_document import LanConnection
 
 MAX_TESTED_NODES: Final = 3
 """Number of targets that are tried for one move."""

@@ -10,7 +10,7 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final
 
-from crier.inspect.speaker_documents import KernelRoute
+from crier.documents.speaker_documents import KernelRoute
 from crier.kube.model.addresses import Address, Network
 from crier.net import kernel_tables
 from crier.net.kernel_tables import Route

@@ -11,8 +11,8 @@ from ipaddress import ip_network
 
 import pytest
 
-from crier.inspect.kernel_routes import MAX_ROUTES, read_routes, select_routes
-from crier.inspect.speaker_documents import KernelRoute
+from crier.documents.kernel_routes import MAX_ROUTES, read_routes, select_routes
+from crier.documents.speaker_documents import KernelRoute
 from crier.net import kernel_tables
 from crier.net.kernel_tables import Route
 

@@ -1,4 +1,4 @@
-"""Tests that `crier.inspect.speaker_documents` decodes the documents that speakers write.
+"""Tests that `crier.documents.speaker_documents` decodes the documents that speakers write.
 
 `Snapshot` is the speaker's code that writes them, from the data plane's messages and the plan.  `cluster()`
 has the nodes iris1 to iris3 and the Service default/web with `VIP`; `elect` computes its plan.  A speaker
@@ -14,8 +14,8 @@ import msgspec
 import pytest
 import trio
 
-from crier.inspect import speaker_documents
-from crier.inspect.speaker_documents import BadResponse, HostDocument, SpeakerDocument, WhyDocument
+from crier.documents import speaker_documents
+from crier.documents.speaker_documents import BadResponse, HostDocument, SpeakerDocument, WhyDocument
 from crier_cli.common.election import elect
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.pages import host

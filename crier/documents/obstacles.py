@@ -15,10 +15,10 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Final
 
+from crier.documents.speaker_documents import HinderedServices
 from crier.election.candidates import Exclusion, L2Objection, NodeExclusion, ServiceDecision, WithoutSpeaker
 from crier.election.reasons import Limit, NotAnnounceable, ServedByNode, UsedByNode
 from crier.election.subnets import OutsideSubnet
-from crier.inspect.speaker_documents import HinderedServices
 from crier.kube.model.node import EXCLUDE_LABEL
 from crier.ops.remedies import Remedy, format_command
 from crier.ops.text import short_list

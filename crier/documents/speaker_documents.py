@@ -29,8 +29,8 @@ from typing import Final, Literal
 import msgspec
 
 from bgp_lite.errors import Explanation
+from crier.documents.port_clients import FAILING, SERVED, PortClients
 from crier.election.ranking import Doubt
-from crier.inspect.port_clients import FAILING, SERVED, PortClients
 from crier.ops.containment import Failure
 from crier.ops.silences import RecentSilences
 
