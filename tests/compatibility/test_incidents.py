@@ -19,7 +19,7 @@ from crier.kube.model.incidents import (
     encode,
 )
 from crier.policy.incidents import shorten
-from tests.crier.policy.test_incidents import START, record_all
+from tests.crier.policy.stored_record import START, record_all
 from tests.e2e.migration import releases
 
 OLD_CONTROLLER = """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import random
 from dataclasses import replace as replace_fields
 from unittest.mock import Mock
@@ -15,15 +14,11 @@ from msgspec.structs import replace
 from crier.diagnosis import incidents
 from crier.diagnosis.incidents import describe_incidents, list_outages
 from crier.kube.model.incidents import (
-    ANNOTATION,
-    ARCHIVE_LEASE,
     MAX_RECORD_SIZE,
     MAX_RECORDED,
-    RECORD_LEASE,
     Cause,
     Connections,
     Incident,
-    IncidentLease,
     Kind,
     Takeover,
     decode,
@@ -31,33 +26,17 @@ from crier.kube.model.incidents import (
     sign,
 )
 from crier.kube.model.timestamps import format_time
-from crier.policy.incidents import join_record, merge_reports, plan_storage, shorten
+from crier.policy.incidents import join_record, merge_reports, shorten
+from tests.crier.policy.stored_record import START, record_all
 from tests.crier_cli.builders import cluster
 from tests.tools.extended import extended
 
-START = 1_800_000_000.0
 DEATH = Incident(kind=Kind.NODE, subject="a", begin=START, end=START + 300, cause=Cause.REBOOT)
 STORED = (
     '[{"kind":"node","subject":"node-2","begin":1800000000.0,"end":1800000030.5,"cause":"pause","count":2,'
     '"last_begin":1800000022.0,"longest":8.5,"services":{"default/web":0.0},"service_total":1,'
     '"takeovers":{"192.0.2.7":["node-1",104]},"takeover_total":1,"connections":{"1f":[3,5,1,2]}}]'
 )
-
-
-def store(name, entries):
-    """Return a Lease as the next reader gets it."""
-    text = encode(entries, MAX_RECORD_SIZE)
-    assert len(text) <= MAX_RECORD_SIZE
-    return IncidentLease.decode(
-        json.dumps({"metadata": {"name": name, "annotations": {ANNOTATION: text}}}).encode()
-    )
-
-
-def record_all(reported, archive=(), index=()):
-    """Return the incidents of archive and index after one write of the controller."""
-    stored = store(ARCHIVE_LEASE, archive), store(RECORD_LEASE, index)
-    archive, index = plan_storage(*stored, [sign(each, "w") for each in reported], START + 9e6)
-    return store(ARCHIVE_LEASE, archive.incidents).incidents, store(RECORD_LEASE, index.incidents).incidents
 
 
 def test_the_stored_format_opens_whole():
