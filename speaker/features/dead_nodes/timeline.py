@@ -92,7 +92,8 @@ _PHASES: Final = {
     NodeState.RETURNING: Phase.RETURNED,
 }
 """The phase for each state, until the probes have confirmed a death.  In the other states, a node works."""
-_STAYS_DEAD: Final = {*DEAD_STATES, NodeState.SILENT, NodeState.REPLYING, NodeState.RETURNING}
+_STAYS_DEAD: Final = {*DEAD_STATES, NodeState.SILENT, NodeState.REPLYING}
+"""A running speaker ends a death.  Resets that have waited for a ready pod would else hit a working node."""
 
 
 @dataclass(slots=True)

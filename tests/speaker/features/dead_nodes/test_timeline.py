@@ -55,7 +55,7 @@ def give_up():
         (NodeState.SILENT, SILENT, SILENT, DEAD),
         (NodeState.REPLYING, BOOTING, BOOTING, DEAD),
         (NodeState.UNPLUGGED, None, RETURNED, RETURNED),
-        (NodeState.RETURNING, None, RETURNED, DEAD),
+        (NodeState.RETURNING, None, RETURNED, RETURNED),
         (NodeState.RETURNED, None, None, None),
         (NodeState.UNWATCHED, None, None, None),
         (NodeState.REBOOTED, REBOOTED, REBOOTED, REBOOTED),
