@@ -144,13 +144,19 @@ class Silences:
     def _begin(self, absence: Absence, age: float, node: Node | None, now: float) -> None:
         """Begin a node's silence.  `age`: the seconds since its speaker's last reply."""
         name, is_hung = absence.node, absence.state is NodeState.HUNG
-        if name in self._silences:
-            self._finish(self._silences[name])
+        begin, is_begin_unknown = (
+            now - age,
+            age > (MAX_HANG_DETECTION_TIME if is_hung else MAX_DETECTION_TIME),
+        )
+        if earlier := self._silences.get(name):
+            self._finish(earlier)
+            if not earlier.is_over:  # it was back so briefly that no watcher may have followed it
+                begin, is_begin_unknown = earlier.back_at, True
         incident = Incident(
             kind=Kind.NODE,
             subject=name,
-            begin=round(now - age, 3),
-            is_begin_unknown=age > (MAX_HANG_DETECTION_TIME if is_hung else MAX_DETECTION_TIME),
+            begin=round(begin, 3),
+            is_begin_unknown=is_begin_unknown,
             is_planned=node is not None and node.cordoned,
             detail="its kernel replied, but its programs stood still" if is_hung else "",
         )
@@ -183,9 +189,8 @@ class Silences:
 
     def _follow_own_network(self, side: OwnSide, *, has_lost_nodes: bool, now: float) -> None:
         # An outage can be too short for the roll call to notice it.
-        is_alone = (
-            has_lost_nodes and len(self._members) > 2 and sum(map(_is_back, self._members.values())) < 2
-        )
+        heard = ((each.reachable or each.away) and not each.in_hiccup for each in self._members.values())
+        is_alone = has_lost_nodes and len(self._members) > 2 and sum(heard) < 2
         is_blind, outage = side is OwnSide.CUT_OFF or is_alone, self._outage
         young = [each for each in self._silences.values() if now < each.noticed_at + SETTLE_TIME]
         is_confirmed = outage is not None and self._me in outage.shared
@@ -203,7 +208,9 @@ class Silences:
             self._blur_times(outage.begin, now)
         for name, before in outage.peers.items():
             new = _count_interruptions(before, self._members.get(name))
-            if new.outages and now - new.outage_seconds <= outage.begin + SETTLE_TIME:
+            lateness = now - new.outage_seconds - outage.begin
+            if new.outages and lateness <= SETTLE_TIME and name not in outage.shared:
+                outage.is_begin_unknown |= lateness > ROLL_CALL_TIME  # this node was cut off first
                 outage.shared.add(name)
 
     def _begin_outage(self, young: Iterable[_Silence], now: float) -> _Outage:

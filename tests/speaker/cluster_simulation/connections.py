@@ -178,6 +178,7 @@ class Connections:
         machine, is_lost = world.machines[owner], connection.first_node in connection.lost
         if (owner == first and not is_lost) or not world.reaches(OUTSIDE, owner) or not machine.has_kubelet:
             return
+        machine.frames += 1
         # A search for the flow ends at a silent node, which drops the packet.
         may_be_found = first in machine.paths and not (is_lost and world.reaches(owner, first))
         if not may_be_found and not machine.has_silent_path:

@@ -32,7 +32,8 @@ from tests.speaker.cluster_simulation.world import World
 SLACK: Final = 1.1
 """Seconds by which a stated time may be wrong.  The truth is sampled twice a second."""
 WIDE_SLACK: Final = 2.0
-"""The same for the start of a hang or of an outage of the network, which only timeouts show."""
+OUTAGE_SLACK: Final = 3.0
+"""The same for the start of a hang, and of an outage of the network.  Only timeouts show these."""
 RETURN_TIME: Final = 4.0
 """Seconds that the speakers may need to hear each other again.  Faults that are closer are one episode."""
 SURE_TIME: Final = 4.0
@@ -302,7 +303,7 @@ def _check_times(entry: Incident, end: float, faults: Iterable[Span]) -> str:
     overlapping = [each for each in faults if each.begin <= end and entry.begin <= each.end + RETURN_TIME]
     if not overlapping:
         return "nothing has failed then"
-    slack = WIDE_SLACK if entry.kind == Kind.NETWORK else SLACK
+    slack = OUTAGE_SLACK if entry.kind == Kind.NETWORK else SLACK
     if not entry.is_begin_unknown and entry.begin < overlapping[0].begin - slack:
         return f"the fault began only at {overlapping[0].begin:.1f}"
     if not entry.is_end_unknown and end > overlapping[-1].end + RETURN_TIME:

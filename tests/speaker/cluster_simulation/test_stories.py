@@ -67,6 +67,21 @@ STORIES = {
         Site(size=4),
         (Event(8, Kind.POWER_OFF, 9, (0,), delay=7), Event(23, Kind.POWER_OFF, 15, (0, 2), delay=9)),
     ),
+    "the switch returns together with the pods, after a long outage of the last two nodes": Story(
+        Site(has_gateway=False),
+        (Event(8.5, Kind.POWER_OFF, 22, (0,), delay=13.5), Event(16.5, Kind.SWITCH_REBOOT, 63.35)),
+    ),
+    "a node hears nothing while another speaker restarts": Story(
+        Site(), (Event(8.4, Kind.UPGRADE, 3.1, (2,)), Event(11.4, Kind.DEAF, 4.5, (1,)))
+    ),
+    "a node dies just after its return": Story(
+        Site(),
+        (Event(11.54, Kind.SPLIT, 18.1, (2,)), Event(29.76, Kind.POWER_OFF, 33.6, (2,), delay=8.5)),
+        seed=5,
+    ),
+    "a node pauses while another one is not heard": Story(
+        Site(), (Event(8.31, Kind.MUTE, 15.4, (1,)), Event(13.2, Kind.PAUSE, 8.9, (0,))), seed=40316
+    ),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
