@@ -209,7 +209,7 @@ class Silences:
         for name, before in outage.peers.items():
             new = _count_interruptions(before, self._members.get(name))
             lateness = now - new.outage_seconds - outage.begin
-            if new.outages and lateness <= SETTLE_TIME and name not in outage.shared:
+            if _find_cause(new) == Cause.CUT_OFF and lateness <= SETTLE_TIME and name not in outage.shared:
                 outage.is_begin_unknown |= lateness > ROLL_CALL_TIME  # this node was cut off first
                 outage.shared.add(name)
 
@@ -294,9 +294,7 @@ class Silences:
 
     def _finish(self, silence: _Silence) -> None:
         new = _count_interruptions(silence.before, self._members.get(silence.incident.subject))
-        paused, cut_off = bool(new.pauses) * new.pause_seconds, bool(new.outages) * new.outage_seconds
-        told = Cause.PAUSE if paused > cut_off else Cause.CUT_OFF if cut_off else ""
-        cause = silence.incident.cause or told
+        cause = silence.incident.cause or _find_cause(new)
         incident = replace(silence.incident, end=silence.back_at, cause=cause)
         counts = not silence.is_doubtful or cause == Cause.PAUSE
         is_noticeable = incident.takeovers or incident.end >= silence.noticed_at + MIN_SILENCE
@@ -312,6 +310,12 @@ class Silences:
 
 def _is_back(member: MemberStatus | None) -> bool:
     return member is not None and member.reachable and not member.in_hiccup
+
+
+def _find_cause(new: Interruptions) -> str:
+    """Return the longer one of a speaker's new interruptions; "" if it had none."""
+    paused, cut_off = bool(new.pauses) * new.pause_seconds, bool(new.outages) * new.outage_seconds
+    return Cause.PAUSE if paused > cut_off else Cause.CUT_OFF if cut_off else ""
 
 
 def _count_interruptions(before: MemberStatus | None, after: MemberStatus | None) -> Interruptions:

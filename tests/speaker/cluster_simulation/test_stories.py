@@ -82,6 +82,15 @@ STORIES = {
     "a node pauses while another one is not heard": Story(
         Site(), (Event(8.31, Kind.MUTE, 15.4, (1,)), Event(13.2, Kind.PAUSE, 8.9, (0,))), seed=40316
     ),
+    "two of three nodes pause, and then one is cut off": Story(
+        Site(),
+        (
+            Event(8.76, Kind.PAUSE, 3.8, (1,)),
+            Event(10.51, Kind.PAUSE, 1.9, (0,)),
+            Event(13.55, Kind.SPLIT, 3.1, (0,)),
+        ),
+        seed=41140,
+    ),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
