@@ -44,7 +44,7 @@ def test_a_mistake_is_reported_and_everything_else_changes_as_usual() -> None:
     config.update(GOOD, [ad_object()], [], [])
     before = config.in_use
     config.update(BAD, [ad_object(), ad_object("second")], [], [])
-    assert pools(config) == {"p": ["10.20.30.0/24"]}
+    assert pools(config) == {"p": ["10.20.30.0/24"], "q": []}
     assert config.in_use is not None
     assert [ad.name for ad in config.in_use.ads_by_pool["p"]] == ["ad", "second"]
     assert (config.condition.status, config.condition.reason) == ("False", CONFIGURATION_ERROR)
@@ -138,12 +138,15 @@ def test_a_mistake_keeps_the_last_valid_version_of_its_object() -> None:
     assert pools(config) == {"p": ["10.20.31.0/24"]}, "a version of a deleted object does not return"
 
 
-def test_an_edit_that_moves_a_pool_into_another_one_has_no_effect() -> None:
+def test_an_edit_that_moves_a_pool_into_another_one_ends_no_announcement() -> None:
     config = ActiveConfig()
     others = pool_object("a", "10.20.40.0/24")
     config.update([others, *GOOD], [ad_object()], [], [])
-    config.update([others, pool_object("p", "10.20.40.0/25")], [ad_object()], [], [])
+    moved = [others, pool_object("p", "10.20.40.0/25")]
+    config.update(moved, [ad_object()], [], [service("web", "10.20.30.1")])
     assert pools(config) == {"a": ["10.20.40.0/24"], "p": ["10.20.30.0/24"]}
+    config.update(moved, [ad_object()], [], [])
+    assert pools(config) == {"a": ["10.20.40.0/24"], "p": []}
     swapped = [pool_object("a", "10.20.30.0/24"), pool_object("p", "10.20.40.0/25")]
     config.update(swapped, [ad_object()], [], [])
     assert pools(config) == {"a": ["10.20.30.0/24"], "p": ["10.20.40.0/25"]}

@@ -27,10 +27,10 @@ from crier.kube.model.names import speaker_object_name
 from crier.ops.clock import unix_time
 from speaker.ipc.absences import Absence, NodeState
 from speaker.ipc.messages import Members, MemberStatus
-from tests.speaker.controlplane.bgp import test_bgp_waits
+from tests.speaker.controlplane.bgp import bgp_node
 from tests.speaker.controlplane.lab import SPACE
 
-node = test_bgp_waits.node
+node = bgp_node.node
 LEASE = speaker_object_name("iris1")
 ME = MemberStatus("iris1", "192.0.2.1", 7946, "alive", reachable=True, start_id=1)
 DEAD = MemberStatus("iris2", "192.0.2.2", 7946, "dead", reachable=False, down=True)
