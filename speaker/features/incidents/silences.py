@@ -206,6 +206,10 @@ class Silences:
             outage.lost.add(silence.incident.subject)
         if now < outage.end + 1:
             self._blur_times(outage.begin, now)
+        self._note_shared_outage(outage, now)
+
+    def _note_shared_outage(self, outage: _Outage, now: float) -> None:
+        """Add the nodes that say that they were cut off at the same time."""
         for name, before in outage.peers.items():
             new = _count_interruptions(before, self._members.get(name))
             lateness = now - new.outage_seconds - outage.begin
