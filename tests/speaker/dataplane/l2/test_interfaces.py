@@ -36,9 +36,9 @@ def test_a_changed_list_of_interfaces_moves_the_replies(tmp_path: Path) -> None:
         a.attach("eth1", mac="02:00:00:00:0a:01")
         macs = {"eth0": a.mac("eth0"), "eth1": a.mac("eth1")}
         with dataplane(a, tmp_path / "a") as running:
-            # None: all
+            # None: only the interface in the subnet
             for wanted in (["eth0"], ["eth1"], ["eth0", "eth1"], ["bogus0"], ["bogus0", "eth1"], None):
-                names = [name for name in macs if wanted is None or name in wanted]
+                names = [name for name in macs if name in (wanted or ["eth0"])]
                 running.set_vips(*vips("a", interfaces=wanted))
                 wait_until(lambda: running.vip(V4).get("interfaces") == names)  # noqa: B023
                 wait_until(lambda: running.vip(V6).get("interfaces") == names)  # noqa: B023
