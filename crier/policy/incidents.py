@@ -8,7 +8,7 @@ its ID, times and cause are final, and a late witness can only add whom the inci
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from math import inf
 from typing import Final
@@ -46,14 +46,28 @@ def merge_reports(record: Iterable[Incident], reported: Iterable[Incident]) -> l
     by_subject: defaultdict[tuple[str, str], list[Incident]] = defaultdict(list)
     for incident in record:
         by_subject[incident.kind, incident.subject].append(incident)
-    # A witness that has seen the end goes first.  Of a Service's gaps, each must close before the next.
-    for new in sorted(
-        reported, key=lambda each: (each.is_end_unknown and each.kind == Kind.NODE, each.begin)
-    ):
+    for new in sorted(reported, key=_rank_report):
         entries = by_subject[new.kind, new.subject]
         (_add_gaps if new.kind == Kind.SERVICE else _add)(entries, new)
         del entries[: -2 * MAX_RECORDED]  # bounds the work for forged reports
-    return sorted((each for entries in by_subject.values() for each in entries), key=find_sort_time)
+    merged = (each for entries in by_subject.values() for each in _close_superseded(entries))
+    return sorted(merged, key=lambda each: (find_sort_time(each), each.kind, each.subject))
+
+
+def _rank_report(incident: Incident) -> tuple[bool, float]:
+    """Let the witness go first that has seen a node's earliest return.  Others go in their order."""
+    if incident.kind == Kind.NODE:
+        return incident.is_end_unknown, incident.end or inf
+    return False, incident.begin
+
+
+def _close_superseded(entries: Sequence[Incident]) -> Iterator[Incident]:
+    """Close a node's silence if a witness has heard the node later, just before its next silence."""
+    heard_at = [each.begin for each in entries if each.kind == Kind.NODE and not each.is_begin_unknown]
+    for entry in entries:
+        is_dated = not entry.end and not entry.is_begin_unknown
+        later = [at for at in heard_at if at > _find_last_sight(entry) + TOLERANCE] if is_dated else ()
+        yield replace(entry, end=min(later), is_end_unknown=True) if later else entry
 
 
 def join_record(archive: Sequence[Incident], index: Iterable[Incident]) -> list[Incident]:
@@ -172,9 +186,8 @@ def _is_same(known: Incident, new: Incident) -> bool:
 
 
 def _outlasts(one: Incident, other: Incident) -> bool:
-    if not one.end:
-        return other.is_end_unknown and not other.is_abandoned
-    return not one.is_end_unknown and 0 < other.end < one.end - END_TOLERANCE
+    is_longer = not one.end or (not one.is_end_unknown and other.end < one.end - END_TOLERANCE)
+    return is_longer and other.is_end_unknown and not other.is_abandoned
 
 
 def _find_last_sight(incident: Incident) -> float:

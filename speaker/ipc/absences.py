@@ -10,7 +10,11 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-_Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+HEARTBEAT: Final = 1.0
+"""Seconds between a speaker's checks for its own pause, which can be that much longer than counted."""
+MAX_COUNT: Final = (1 << 32) - 1
+
+_Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=MAX_COUNT)]
 
 
 class OwnSide(Enum):
@@ -69,9 +73,9 @@ class Absence(msgspec.Struct, frozen=True, gc=False):
 
 
 class Interruptions(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """How often a speaker has stood still or was cut off since its start, and for how long the last time."""
+    """How often a speaker has stood still or was cut off, and for at least how long the last time."""
 
     pauses: _Count = 0
-    pause_seconds: _Count = 0
+    pause_ms: _Count = 0
     outages: _Count = 0
-    outage_seconds: _Count = 0
+    outage_ms: _Count = 0

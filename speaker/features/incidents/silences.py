@@ -9,6 +9,8 @@ A silence shows no cause, so the node itself tells it: each speaker gossips its 
     both                                the longer one
     none of these                       unknown
 
+An interruption counts only if it has certainly begun before the node's return.
+
 While this node's network is down, all peers seem silent.  Such a silence is *doubtful*.  It counts only if it
 outlasts the outage, or if the node has paused or rebooted.  If most nodes have had that outage, it was one of
 the network.  Otherwise this node was cut off, which the others report.
@@ -16,18 +18,18 @@ the network.  Otherwise this node was cut off, which the others report.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from crier.kube.model.incidents import MAX_WITNESSES, Cause, Connections, Incident, Kind, Takeover, sign
 from crier.kube.model.node import Node
 from speaker.features.incidents.journal import SHORT_TIME, Journal
-from speaker.ipc.absences import Absence, Interruptions, NodeState, OwnSide
+from speaker.ipc.absences import HEARTBEAT, Absence, NodeState, OwnSide
 from speaker.ipc.messages import Members, MemberStatus
 
 MIN_SILENCE: Final = 1.0
@@ -47,12 +49,21 @@ _OUT_OF_SERVICE: Final = {NodeState.HUNG, NodeState.SILENT, NodeState.DEAD, Node
 _FINAL_STATES: Final = {NodeState.RETURNED, NodeState.REBOOTED, NodeState.UNWATCHED}
 
 
+class _Interruption(NamedTuple):
+    """A pause or an outage that a speaker has just gossiped."""
+
+    seconds: float = 0.0
+    cause: str = ""
+
+
 @dataclass(slots=True)
 class _Silence:
     incident: Incident
     noticed_at: float
-    before: MemberStatus | None = None
-    """What the node had gossiped until then."""
+    interruption: _Interruption = field(default_factory=_Interruption)
+    """The longest one that the node has had meanwhile."""
+    is_resumed: bool = False
+    """True if no speaker has watched for a while, in which the node may have been back."""
     back_at: float = inf
     speaker_back_at: float = inf
     """Later than `back_at` if the node works without its speaker.  Only that speaker tells the cause."""
@@ -71,12 +82,14 @@ class _Outage:
 
     begin: float
     is_begin_unknown: bool
-    peers: Mapping[str, MemberStatus]
-    """What the living ones had gossiped until then."""
+    peers: AbstractSet[str]
+    """The nodes that were alive until then."""
     end: float = inf
     lost: set[str] = field(default_factory=set)
     shared: set[str] = field(default_factory=set)
     """The nodes that it has not heard, and those that say that they were cut off since then, too."""
+    paused: set[str] = field(default_factory=set)
+    """These prove no outage, because their own pause explains that they were not heard."""
 
 
 class Silences:
@@ -113,9 +126,9 @@ class Silences:
         """Go on with a silence that an earlier speaker has reported."""
         name, known = incident.subject, self._silences.get(incident.subject)
         if known is not None and known.incident.kind == Kind.NODE:
-            known.incident = incident
+            known.incident, known.is_resumed = incident, True
             return
-        self._silences[name] = silence = _Silence(incident, incident.begin, unready_at=now)
+        self._silences[name] = silence = _Silence(incident, incident.begin, is_resumed=True, unready_at=now)
         if _is_back(self._members.get(name)):
             self._follow(silence, NodeState.UNWATCHED, now)
 
@@ -134,12 +147,29 @@ class Silences:
                 begun.append(name)
             elif silence is not None and not silence.is_over:
                 self._follow(silence, absence.state, now)
-        if (own := _count_interruptions(before.get(self._me), self._members.get(self._me))).pauses:
-            self._paused = now - own.pause_seconds, now
+        for name, member in self._members.items():
+            for interruption in _list_interruptions(before.get(name, member), member):
+                self._note_interruption(name, interruption, now)
         if now < self._paused[1] + MAX_DETECTION_TIME:
             self._blur_times(self._paused[0], now)
         self._follow_own_network(members.own_side, has_lost_nodes=bool(begun), now=now)
         return begun
+
+    def _note_interruption(self, name: str, interruption: _Interruption, now: float) -> None:
+        """Relate it to the node's silence and to this speaker's outage.  It has ended by now."""
+        latest_begin, outage = now - interruption.seconds, self._outage
+        if (silence := self._silences.get(name)) and latest_begin < silence.back_at:
+            silence.interruption = max(silence.interruption, interruption)
+        if interruption.cause == Cause.PAUSE:
+            if name == self._me:
+                self._paused = latest_begin - HEARTBEAT, now
+            if outage is not None and latest_begin < outage.end:
+                outage.paused.add(name)
+        elif outage is not None and name in outage.peers and name not in outage.shared:
+            lateness = latest_begin - outage.begin
+            if lateness <= SETTLE_TIME and latest_begin < outage.end:
+                outage.is_begin_unknown |= lateness > ROLL_CALL_TIME  # this node was cut off first
+                outage.shared.add(name)
 
     def _begin(self, absence: Absence, age: float, node: Node | None, now: float) -> None:
         """Begin a node's silence.  `age`: the seconds since its speaker's last reply."""
@@ -160,7 +190,7 @@ class Silences:
             is_planned=node is not None and node.cordoned,
             detail="its kernel replied, but its programs stood still" if is_hung else "",
         )
-        self._silences[name] = _Silence(sign(incident, self._journal.witness), now, self._members.get(name))
+        self._silences[name] = _Silence(sign(incident, self._journal.witness), now)
 
     def _follow(self, silence: _Silence, state: NodeState, now: float) -> None:
         silence.unready_at = inf
@@ -206,23 +236,13 @@ class Silences:
             outage.lost.add(silence.incident.subject)
         if now < outage.end + 1:
             self._blur_times(outage.begin, now)
-        self._note_shared_outage(outage, now)
-
-    def _note_shared_outage(self, outage: _Outage, now: float) -> None:
-        """Add the nodes that say that they were cut off at the same time."""
-        for name, before in outage.peers.items():
-            new = _count_interruptions(before, self._members.get(name))
-            lateness = now - new.outage_seconds - outage.begin
-            if _find_cause(new) == Cause.CUT_OFF and lateness <= SETTLE_TIME and name not in outage.shared:
-                outage.is_begin_unknown |= lateness > ROLL_CALL_TIME  # this node was cut off first
-                outage.shared.add(name)
 
     def _begin_outage(self, young: Iterable[_Silence], now: float) -> _Outage:
         """Date an outage by the median of the new silences, because some may be faults of single nodes."""
         lost = {each.incident.subject: each.incident for each in young if each.back_at == inf}
         begins = sorted((each.begin, each.is_begin_unknown) for each in lost.values()) or [(now, False)]
         living = self._members.keys() - (self.silent_nodes - lost.keys())
-        return _Outage(*begins[len(begins) // 2], {name: self._members[name] for name in living})
+        return _Outage(*begins[len(begins) // 2], living)
 
     def add_services(self, node: str, services: Iterable[str], *, have_moved: bool = False) -> None:
         if silence := self._silences.get(node):
@@ -288,18 +308,18 @@ class Silences:
 
     def _judge_outage(self, outage: _Outage, now: float) -> None:
         """Report the outage once most nodes say that they have had it, too.  A late port delays that."""
-        nodes = dict.fromkeys(outage.shared, outage.end)
-        is_shared = self._me in nodes and 2 * len(nodes) > len(outage.peers) and outage.shared & outage.lost
+        nodes = dict.fromkeys(sorted(outage.shared - outage.paused), outage.end)
+        is_shared = self._me in nodes and 2 * len(nodes) > len(outage.peers) and nodes.keys() & outage.lost
         if is_shared:
             incident = Incident(kind=Kind.NETWORK, begin=outage.begin, end=outage.end, nodes=nodes)
             self._report(replace(incident, is_begin_unknown=outage.is_begin_unknown))
-        if is_shared or outage.peers.keys().isdisjoint(self._silences) or now >= outage.end + 4 * SHORT_TIME:
+        if is_shared or outage.peers.isdisjoint(self._silences) or now >= outage.end + 4 * SHORT_TIME:
             self._outage = None
 
     def _finish(self, silence: _Silence) -> None:
-        new = _count_interruptions(silence.before, self._members.get(silence.incident.subject))
-        cause = silence.incident.cause or _find_cause(new)
-        incident = replace(silence.incident, end=silence.back_at, cause=cause)
+        cause = silence.incident.cause or silence.interruption.cause
+        is_end_unknown = silence.incident.is_end_unknown or silence.is_resumed
+        incident = replace(silence.incident, end=silence.back_at, is_end_unknown=is_end_unknown, cause=cause)
         counts = not silence.is_doubtful or cause == Cause.PAUSE
         is_noticeable = incident.takeovers or incident.end >= silence.noticed_at + MIN_SILENCE
         if cause == Cause.REBOOT or incident.resets or (counts and is_noticeable):
@@ -316,15 +336,10 @@ def _is_back(member: MemberStatus | None) -> bool:
     return member is not None and member.reachable and not member.in_hiccup
 
 
-def _find_cause(new: Interruptions) -> str:
-    """Return the longer one of a speaker's new interruptions; "" if it had none."""
-    paused, cut_off = bool(new.pauses) * new.pause_seconds, bool(new.outages) * new.outage_seconds
-    return Cause.PAUSE if paused > cut_off else Cause.CUT_OFF if cut_off else ""
-
-
-def _count_interruptions(before: MemberStatus | None, after: MemberStatus | None) -> Interruptions:
-    """Return a speaker's interruptions between two of its statuses; none if another speaker has started."""
-    if before is None or after is None or before.start_id != after.start_id:
-        return Interruptions()
+def _list_interruptions(before: MemberStatus, after: MemberStatus) -> Iterator[_Interruption]:
+    """Yield a speaker's interruptions between two of its statuses; none if another speaker has started."""
     old, new = before.interruptions, after.interruptions
-    return replace(new, pauses=new.pauses - old.pauses, outages=new.outages - old.outages)
+    if before.start_id == after.start_id and new.pauses != old.pauses:
+        yield _Interruption(new.pause_ms / 1000, Cause.PAUSE)
+    if before.start_id == after.start_id and new.outages != old.outages:
+        yield _Interruption(new.outage_ms / 1000, Cause.CUT_OFF)

@@ -103,13 +103,12 @@ def missed_the_outage(world: World, connection: Connection) -> bool:
     )
 
 
-def speaker_is_late_after_a_fast_boot(world: World, connection: Connection) -> bool:
-    """Apply failover.md: so are "the clients of a node that has booted before it counted as dead, if its
-    speaker starts more than a minute after its kubelet".
+def speaker_is_late_after_the_boot(world: World, connection: Connection) -> bool:
+    """Apply failover.md: so are "the clients that still wait when their node boots, if its speaker
+    starts more than a minute after its kubelet".
     """
-    machine = world.machines[connection.pod.node]
-    is_late = min(machine.speaker_started_at, world.now) > machine.kubelet_due_at + 60
-    return connection.pod.node in connection.lost and not machine.power_faults and is_late
+    node = connection.pod.node
+    return connection.lost.get(node, inf) < world.machines[node].speaker_was_late_at
 
 
 def pair_has_no_gateway(world: World, connection: Connection) -> bool:
@@ -174,6 +173,6 @@ FOR_HANGING_CLIENTS: Final = (
     speaker_started_after_the_death,
     dead_node_had_no_speaker,
     missed_the_whole_silence,
-    speaker_is_late_after_a_fast_boot,
+    speaker_is_late_after_the_boot,
 )
 FOR_MOVED_VIPS: Final = (vip_waits_without_persistence, node_keeps_failing, node_was_not_ready)

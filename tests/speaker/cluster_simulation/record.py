@@ -93,9 +93,10 @@ class Truth:
         ):
             yield "no majority", ""
         awake = [name for name in world.names if world.is_working(name)] if cut else []
-        if cut and all(
+        cut_off = sum(
             2 * sum(lan.connects(name, other) for other in awake) <= len(world.names) for name in awake
-        ):
+        )
+        if cut and (2 * cut_off > len(awake) or not awake):
             yield "split", ""
         if not lan.working:
             yield "no LAN", ""

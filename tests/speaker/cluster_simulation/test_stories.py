@@ -91,6 +91,15 @@ STORIES = {
         ),
         seed=41140,
     ),
+    "a node dies just after its return, which only one witness notices": Story(
+        Site(),
+        (Event(11.54, Kind.SPLIT, 18.1, (2,)), Event(29.76, Kind.POWER_OFF, 33.6, (2,), delay=8.5)),
+        seed=4,
+    ),
+    "three of four nodes fail at once, each for another reason": draw_story(41566),
+    "a node hangs just after an outage of the LAN": draw_story(42219),
+    "a new speaker hears a node between its hang and its death": draw_story(50058),
+    "a node returns and dies again while a witness is off": draw_story(50155),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 

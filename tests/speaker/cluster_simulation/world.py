@@ -56,6 +56,8 @@ class Machine:
     speaker_due_at: float = 0.0
     speaker_started_at: float = 0.0
     """When the first speaker of this boot has started; infinite before that."""
+    speaker_was_late_at: float = -inf
+    """The last time at which that speaker was more than a minute later than the kubelet."""
     control_plane_due_at: float = 0.0
     control_plane: ControlPlane | None = None
     without_speaker: list[Span] = field(default_factory=list)
@@ -195,6 +197,8 @@ class World(SpeakerSimulation):
     def _supervise(self, name: str) -> None:
         """Start the processes that are due, and update the watches.  All of that needs the API server."""
         machine, now, view = self.machines[name], self.now, self.kubernetes.view
+        if not machine.power_faults and machine.kubelet_due_at + 60 < now < machine.speaker_started_at:
+            machine.speaker_was_late_at = now
         if machine.power_faults or now < machine.frozen_until or not self.reaches_api(name):
             return
         if not machine.has_kubelet and now >= machine.kubelet_due_at:

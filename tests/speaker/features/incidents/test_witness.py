@@ -69,7 +69,7 @@ class Witness:
         """Let these speakers gossip one more pause or outage."""
         for name in names:
             old = self.interruptions[name]
-            changes = {f"{what}s": getattr(old, f"{what}s") + 1, f"{what}_seconds": seconds}
+            changes = {f"{what}s": getattr(old, f"{what}s") + 1, f"{what}_ms": int(1000 * seconds)}
             self.interruptions[name] = replace(old, **changes)
 
     def pause(self, seconds, silent, **more):
@@ -236,7 +236,10 @@ def test_the_reboot_of_the_only_peer_on_a_quiet_lan_is_no_outage_of_the_network(
 
 @pytest.mark.parametrize(
     ("silent", "summary"),
-    [("", "b was silent for an unknown time, at most 51 s"), ("b", "b was silent for 60 s")],
+    [
+        ("", "b was silent for an unknown time, at most 51 s"),
+        ("b", "b was silent for an unknown time, at most 61 s"),
+    ],
 )
 def test_the_next_speaker_finishes_a_silence(silent, summary):
     first, second = Witness(), Witness()
