@@ -49,6 +49,8 @@ class Connection:
     """Since when it is lost, and a new connection could succeed."""
     dropped_since: float = inf
     """Since when it is lost, and Kubernetes has dropped its pod."""
+    given_up_at: float = inf
+    """When the detour of its first node has first tried to reset it."""
     has_majority: bool = True
     """Whether the node that must end it reached a majority when the oracles last looked."""
     reset_by: str = ""
@@ -145,6 +147,8 @@ class Connections:
         for each in list(self.open.values()):
             first = each.first_node
             is_dead = first in dead and each.pod.address.packed in dead[first].get(each.address, ())
+            if is_dead:
+                each.given_up_at = min(each.given_up_at, self._world.now)
             if is_dead and first not in each.lost and self._reaches_first_node(each):
                 self._reset(each, first, f"the detour of {first}")
             elif each.keeps_sending and each.target is Target.VIP:

@@ -111,6 +111,14 @@ def speaker_is_late_after_the_boot(world: World, connection: Connection) -> bool
     return connection.lost.get(node, inf) < world.machines[node].speaker_was_late_at
 
 
+def reset_was_lost(world: World, connection: Connection) -> bool:
+    """Apply failover.md: so are "clients whose reset is lost, because the network fails at that moment"."""
+    outages = (
+        each for each in world.story.events if each.kind in (Kind.SWITCH_REBOOT, Kind.SPLIT, Kind.MUTE)
+    )
+    return any(each.at <= connection.given_up_at <= each.at + NOTICE_TIME for each in outages)
+
+
 def pair_has_no_gateway(world: World, connection: Connection) -> bool:
     """Apply failover.md: with two nodes and no gateway, "an outage of the LAN that lasts longer" than 45 s
     ends their connections.
@@ -174,5 +182,6 @@ FOR_HANGING_CLIENTS: Final = (
     dead_node_had_no_speaker,
     missed_the_whole_silence,
     speaker_is_late_after_the_boot,
+    reset_was_lost,
 )
 FOR_MOVED_VIPS: Final = (vip_waits_without_persistence, node_keeps_failing, node_was_not_ready)

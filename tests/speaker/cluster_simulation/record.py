@@ -146,7 +146,7 @@ class RecordKeeper:
     def step(self) -> Iterator[str]:
         """Let the controller work.  Check that no closed entry changes, and that none disappears."""
         world = self._world
-        self._truth.sample()
+        world.call_at(world.now + 0.001, self._truth.sample)  # just after the kubelets have acted
         for connection, cause in world.connections.resets:
             if cause.startswith("the detour") and (plane := world.find_control_plane(connection.reset_by)):
                 plane.record.handle_reset(connection.pod.node, service := f"s{connection.pod.service}")
