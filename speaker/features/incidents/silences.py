@@ -199,6 +199,9 @@ class Silences:
             silence.update(is_end_unknown=False)
         elif state is NodeState.AWAY:
             silence.back_at, silence.speaker_back_at = min(silence.back_at, now), inf
+        elif state is NodeState.STOPPING and silence.back_at < silence.speaker_back_at == inf:
+            silence.back_at = inf  # the kernel that has replied may have been booting
+            silence.update(is_end_unknown=True)
         elif state not in (NodeState.STOPPING, NodeState.REMOVED):
             silence.is_over = state in _FINAL_STATES
             silence.speaker_back_at = min(silence.speaker_back_at, now)

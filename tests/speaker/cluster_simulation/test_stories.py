@@ -100,6 +100,9 @@ STORIES = {
     "a node hangs just after an outage of the LAN": draw_story(42219),
     "a new speaker hears a node between its hang and its death": draw_story(50058),
     "a node returns and dies again while a witness is off": draw_story(50155),
+    "a node boots within a hiccup, and its speaker is late": Story(
+        Site(), (Event(8.1, Kind.POWER_OFF, 2.2, (1,), delay=160),), seed=101144
+    ),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
