@@ -99,6 +99,8 @@ class Silences:
         self._me, self._journal = me, journal
         self._silences: dict[str, _Silence] = {}
         self._members: dict[str, MemberStatus] = {}
+        self._counted: dict[str, MemberStatus] = {}
+        """The same, and the last status of each silent node that gossip has forgotten."""
         self._absences: AbstractSet[Absence] = frozenset()
         self._outage: _Outage | None = None
         self._paused = -inf, -inf
@@ -134,7 +136,7 @@ class Silences:
 
     def handle_members(self, members: Members, nodes: Mapping[str, Node], now: float) -> list[str]:
         """Apply the data plane's report.  Return the nodes that have just gone silent."""
-        before, self._members = self._members, {each.name: each for each in members.members}
+        self._members = {each.name: each for each in members.members}
         self.rank = sum(each.name < self._me and _is_back(each) for each in members.members)
         changed = [each for each in members.absences if each not in self._absences]
         self._absences, begun = frozenset(members.absences), []
@@ -148,8 +150,10 @@ class Silences:
             elif silence is not None and not silence.is_over:
                 self._follow(silence, absence.state, now)
         for name, member in self._members.items():
-            for interruption in _list_interruptions(before.get(name, member), member):
+            for interruption in _list_interruptions(self._counted.get(name, member), member):
                 self._note_interruption(name, interruption, now)
+        self._counted = {name: self._counted[name] for name in self._counted.keys() & self._silences}
+        self._counted |= self._members
         if now < self._paused[1] + MAX_DETECTION_TIME:
             self._blur_times(self._paused[0], now)
         self._follow_own_network(members.own_side, has_lost_nodes=bool(begun), now=now)

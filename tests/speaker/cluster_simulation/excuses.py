@@ -120,11 +120,16 @@ def reset_was_lost(world: World, connection: Connection) -> bool:
 
 
 def pair_has_no_gateway(world: World, connection: Connection) -> bool:
-    """Apply failover.md: with two nodes and no gateway, "an outage of the LAN that lasts longer" than 45 s
-    ends their connections.
+    """Apply failover.md: with two living nodes and no gateway, "an outage of the LAN that lasts longer" than
+    45 s ends their connections.
     """
-    is_long = world.lan.measure_longest_outage(world.now) >= SPLIT_TIME + world.site.wait
-    return world.site.size == 2 and not world.site.has_gateway and is_long
+
+    def is_dead(name: str, at: float) -> bool:
+        return world.lan.find_start_of_absence(name, at - STEP) <= at - world.site.wait
+
+    outages = world.lan.list_outages(SPLIT_TIME + world.site.wait, world.now)
+    living = (sum(not is_dead(name, each.begin) for name in world.names) for each in outages)
+    return not world.site.has_gateway and 2 in living
 
 
 def lacks_proof(world: World, name: str) -> bool:

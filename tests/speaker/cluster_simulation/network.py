@@ -65,8 +65,9 @@ class Network:
         """Return since when a node had been unreachable at this time."""
         return next((span.begin for span in self.absences[name] if span.begin <= at < span.end), at)
 
-    def measure_longest_outage(self, now: float) -> float:
-        return max((min(span.end, now) - span.begin for span in self._outages), default=0.0)
+    def list_outages(self, seconds: float, now: float) -> list[Span]:
+        """Return the outages of the whole LAN that have lasted at least so long."""
+        return [span for span in self._outages if min(span.end, now) - span.begin >= seconds]
 
     def update(self, running: AbstractSet[str], now: float) -> None:
         """Apply a change of the faults.  `running`: the nodes whose kernel runs."""

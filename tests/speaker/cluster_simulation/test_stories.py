@@ -23,6 +23,9 @@ STORIES = {
     "the switch of twelve nodes on six hosts reboots": Story(
         Site(size=12, nodes_per_host=2, services=(tuple(range(12)),)), (Event(8, Kind.SWITCH_REBOOT, 12),)
     ),
+    "the switch fails until gossip has forgotten all nodes": Story(
+        Site(), (Event(8, Kind.SWITCH_REBOOT, 66),)
+    ),
     "a port returns late": Story(Site(), (Event(8, Kind.SWITCH_REBOOT, 12, (1,), delay=7),)),
     "a hiccup follows a reboot": Story(
         Site(), (Event(8, Kind.POWER_OFF, 10, (1,), delay=5), Event(50.3, Kind.PAUSE, 0.4, (1,)))
