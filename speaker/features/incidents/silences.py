@@ -103,8 +103,8 @@ class Silences:
         """The same, and the last status of each silent node that gossip has forgotten."""
         self._absences: AbstractSet[Absence] = frozenset()
         self._outage: _Outage | None = None
-        self._paused = -inf, -inf
-        """When this speaker's last pause began and ended."""
+        self._blind = -inf, inf
+        """When this speaker's last pause began and ended.  The time before it has joined counts as one."""
         self.rank = 0
         """This speaker's place among the reachable ones by name.  The first ones are the witnesses."""
 
@@ -154,8 +154,10 @@ class Silences:
                 self._note_interruption(name, interruption, now)
         self._counted = {name: self._counted[name] for name in self._counted.keys() & self._silences}
         self._counted |= self._members
-        if now < self._paused[1] + MAX_DETECTION_TIME:
-            self._blur_times(self._paused[0], now)
+        if self._blind[1] == inf:  # the peers may still list a node as alive that has failed before
+            self._blind = max(now - SHORT_TIME, 0.0), now if members.joined else inf
+        if now < self._blind[1] + MAX_DETECTION_TIME:
+            self._blur_times(self._blind[0], now)
         self._follow_own_network(members.own_side, has_lost_nodes=bool(begun), now=now)
         return begun
 
@@ -166,7 +168,7 @@ class Silences:
             silence.interruption = max(silence.interruption, interruption)
         if interruption.cause == Cause.PAUSE:
             if name == self._me:
-                self._paused = latest_begin - HEARTBEAT, now
+                self._blind = latest_begin - HEARTBEAT, now
             if outage is not None and latest_begin < outage.end:
                 outage.paused.add(name)
         elif outage is not None and name in outage.peers and name not in outage.shared:
@@ -219,7 +221,7 @@ class Silences:
     def _blur_times(self, since: float, now: float) -> None:
         """Keep only bounds for what this speaker has just noticed, because it was blind since that time."""
         for silence in self._silences.values():
-            if silence.noticed_at > now - SETTLE_TIME:
+            if silence.noticed_at > now - SETTLE_TIME and not silence.is_resumed:
                 silence.update(begin=min(silence.incident.begin, round(since, 3)), is_begin_unknown=True)
             if now - SETTLE_TIME < silence.back_at < inf:
                 silence.update(is_end_unknown=True)

@@ -127,8 +127,10 @@ def pair_has_no_gateway(world: World, connection: Connection) -> bool:
     def is_dead(name: str, at: float) -> bool:
         return world.lan.find_start_of_absence(name, at - STEP) <= at - world.site.wait
 
-    outages = world.lan.list_outages(SPLIT_TIME + world.site.wait, world.now)
-    living = (sum(not is_dead(name, each.begin) for name in world.names) for each in outages)
+    limit = SPLIT_TIME + world.site.wait
+    begins = [each.begin for each in world.lan.list_outages(limit, world.now)]
+    begins += (each.at for each in world.lan.late_ports if world.now >= each.at + limit)
+    living = (sum(not is_dead(name, at) for name in world.names) for at in begins)
     return not world.site.has_gateway and 2 in living
 
 

@@ -106,6 +106,7 @@ STORIES = {
     "a node boots within a hiccup, and its speaker is late": Story(
         Site(), (Event(8.1, Kind.POWER_OFF, 2.2, (1,), delay=160),), seed=101144
     ),
+    "a node dies just before most witnesses restart": draw_story(103015),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 

@@ -36,7 +36,8 @@ class Witness:
         self.silences = Silences(me, self.journal)
         self.writes = 0
         self._silent_at = {}
-        self.live(0)
+        self.now -= 2
+        self.live(2)
 
     def list_members(self, silent=(), *, state=NodeState.SILENT, side=OwnSide.CONNECTED):
         members = tuple(
