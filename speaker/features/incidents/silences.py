@@ -86,8 +86,9 @@ class _Outage:
     """The nodes that were alive until then."""
     end: float = inf
     lost: set[str] = field(default_factory=set)
-    shared: set[str] = field(default_factory=set)
-    """The nodes that it has not heard, and those that say that they were cut off since then, too."""
+    """The nodes that it has not heard."""
+    shared: dict[str, float] = field(default_factory=dict)
+    """The nodes that say that they were cut off since then, too, with the seconds."""
     paused: set[str] = field(default_factory=set)
     """These prove no outage, because their own pause explains that they were not heard."""
 
@@ -175,7 +176,7 @@ class Silences:
             lateness = latest_begin - outage.begin
             if lateness <= SETTLE_TIME and latest_begin < outage.end:
                 outage.is_begin_unknown |= lateness > ROLL_CALL_TIME  # this node was cut off first
-                outage.shared.add(name)
+                outage.shared[name] = interruption.seconds
 
     def _begin(self, absence: Absence, age: float, node: Node | None, now: float) -> None:
         """Begin a node's silence.  `age`: the seconds since its speaker's last reply."""
@@ -317,7 +318,9 @@ class Silences:
 
     def _judge_outage(self, outage: _Outage, now: float) -> None:
         """Report the outage once most nodes say that they have had it, too.  A late port delays that."""
-        nodes = dict.fromkeys(sorted(outage.shared - outage.paused), outage.end)
+        shortest = outage.shared.get(self._me, inf) - ROLL_CALL_TIME  # else this node's own fault has lasted
+        as_long = {name for name, seconds in outage.shared.items() if seconds >= shortest}
+        nodes = dict.fromkeys(sorted(as_long - outage.paused), outage.end)
         is_shared = self._me in nodes and 2 * len(nodes) > len(outage.peers) and nodes.keys() & outage.lost
         if is_shared:
             incident = Incident(kind=Kind.NETWORK, begin=outage.begin, end=outage.end, nodes=nodes)

@@ -17,7 +17,8 @@ NOTICE_TIME: Final = 1.0
 SPLIT_TIME: Final = 40.0
 """Seconds for which a speaker without a majority waits."""
 WATCHERS: Final = 3
-_WITHOUT_DATA_PLANE: Final = {Kind.PAUSE, Kind.HANG, Kind.POWER_OFF, Kind.UPGRADE, Kind.CRASH}
+_STALLS: Final = {Kind.PAUSE, Kind.HANG}
+_WITHOUT_DATA_PLANE: Final = {*_STALLS, Kind.POWER_OFF, Kind.UPGRADE, Kind.CRASH}
 
 
 def _lacked_speaker(world: World, name: str, begin: float, end: float) -> bool:
@@ -92,12 +93,16 @@ def missed_the_whole_silence(world: World, connection: Connection) -> bool:
 
 
 def missed_the_outage(world: World, connection: Connection) -> bool:
-    """Apply failover.md: a speaker waits for late ports after it "has seen an outage of at least 2 s"."""
+    """Apply failover.md: a speaker waits for late ports after it "has seen an outage of at least 2 s".
+
+    A speaker that starts after the outage has not.
+    """
     node, events = int(connection.reset_by[1:]), world.story.events
     outages = [each for each in events if each.kind is Kind.SWITCH_REBOOT and each.delay]
     stalls = [each for each in events if each.kind in _WITHOUT_DATA_PLANE and node in each.nodes]
     return any(
-        stall.at < outage.at + outage.seconds and outage.at < stall.end
+        stall.at < (outage.at + outage.seconds if stall.kind in _STALLS else outage.end)
+        and outage.at < stall.end
         for outage in outages
         for stall in stalls
     )

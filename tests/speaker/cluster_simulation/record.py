@@ -246,7 +246,11 @@ class RecordKeeper:
             faults = [
                 (span, SURE_TIME, SLACK) for span in truth.find(["no kubelet", "paused", "apart"], name)
             ]
-            faults += ((span, SURE_HANG_TIME, WIDE_SLACK) for span in truth.find(["frozen"], name))
+            faults += (
+                (span, SURE_HANG_TIME, WIDE_SLACK)
+                for span in truth.find(["frozen"], name)
+                if not truth.held(["no speaker"], name, span.begin, span.begin)  # only a speaker shows a hang
+            )
             for span, shortest, delay in faults:
                 was_running = not truth.held(["no speaker"], name, span.begin - WRITE_TIME, span.begin - 0.01)
                 # A speaker that has announced its stop is not missed.

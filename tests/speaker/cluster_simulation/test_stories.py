@@ -107,6 +107,7 @@ STORIES = {
         Site(), (Event(8.1, Kind.POWER_OFF, 2.2, (1,), delay=160),), seed=101144
     ),
     "a node dies just before most witnesses restart": draw_story(103015),
+    "one node stays cut off after an outage of the network": draw_story(103497),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
