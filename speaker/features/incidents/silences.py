@@ -295,7 +295,8 @@ class Silences:
         for name, silence in list(self._silences.items()):
             if silence.unready_at < inf and not silence.is_over:
                 self._follow_resumed(silence, nodes.get(name), now)
-            silence.is_doubtful &= not (has_rejoined and silence.back_at == inf)
+            if has_rejoined and self._outlasts_doubt(silence):
+                silence.is_doubtful = False
             is_long = now >= silence.noticed_at + SHORT_TIME and not silence.is_doubtful
             if now >= silence.speaker_back_at + SETTLE_TIME or (name not in nodes and silence.back_at < inf):
                 self._finish(self._silences.pop(name))
@@ -307,6 +308,13 @@ class Silences:
                 self._report(silence.incident)
         if outage is not None and has_rejoined:
             self._judge_outage(outage, now)
+
+    def _outlasts_doubt(self, silence: _Silence) -> bool:
+        """Return whether a silence still lasts, or was so long that the roll call would have noticed."""
+        was_connected = self._outage is not None and self._me not in self._outage.shared
+        return silence.back_at == inf or (
+            was_connected and silence.back_at > silence.noticed_at + ROLL_CALL_TIME
+        )
 
     def _follow_resumed(self, silence: _Silence, node: Node | None, now: float) -> None:
         if _is_back(self._members.get(silence.incident.subject)):
@@ -331,7 +339,10 @@ class Silences:
     def _finish(self, silence: _Silence) -> None:
         cause = silence.incident.cause or silence.interruption.cause
         is_end_unknown = silence.incident.is_end_unknown or silence.is_resumed
-        incident = replace(silence.incident, end=silence.back_at, is_end_unknown=is_end_unknown, cause=cause)
+        # The kernel of a paused node can reply while its programs still stand still.
+        has_paused = cause == Cause.PAUSE and silence.speaker_back_at < inf
+        end = silence.speaker_back_at if has_paused else silence.back_at
+        incident = replace(silence.incident, end=end, is_end_unknown=is_end_unknown, cause=cause)
         counts = not silence.is_doubtful or cause == Cause.PAUSE
         is_noticeable = incident.takeovers or incident.end >= silence.noticed_at + MIN_SILENCE
         if cause == Cause.REBOOT or incident.resets or (counts and is_noticeable):
