@@ -6,7 +6,7 @@ A silence shows no cause, so the node itself tells it: each speaker gossips its 
     another boot ID                     reboot
     counted an outage of its network    cut off
     counted a pause                     pause
-    both                                the longer one
+    both                                pause, if that is at least half as long
     none of these                       unknown
 
 An interruption counts only if it has certainly begun before the node's return.
@@ -55,13 +55,18 @@ class _Interruption(NamedTuple):
     seconds: float = 0.0
     cause: str = ""
 
+    @property
+    def weight(self) -> float:
+        """An outage can include a pause, which is then the cause if it explains half of that time."""
+        return self.seconds * (2 if self.cause == Cause.PAUSE else 1)
+
 
 @dataclass(slots=True)
 class _Silence:
     incident: Incident
     noticed_at: float
     interruption: _Interruption = field(default_factory=_Interruption)
-    """The longest one that the node has had meanwhile."""
+    """The weightiest one that the node has had meanwhile."""
     is_resumed: bool = False
     """True if no speaker has watched for a while, in which the node may have been back."""
     back_at: float = inf
@@ -166,7 +171,7 @@ class Silences:
         """Relate it to the node's silence and to this speaker's outage.  It has ended by now."""
         latest_begin, outage = now - interruption.seconds, self._outage
         if (silence := self._silences.get(name)) and latest_begin < silence.back_at:
-            silence.interruption = max(silence.interruption, interruption)
+            silence.interruption = max(silence.interruption, interruption, key=lambda each: each.weight)
         if interruption.cause == Cause.PAUSE:
             if name == self._me:
                 self._blind = latest_begin - HEARTBEAT, now

@@ -130,9 +130,10 @@ class Network:
             return
         if not is_absent:
             spans[-1].end = now
-        elif spans and now < spans[-1].end + SHORTEST_RETURN:
+            return
+        last = self._outages[-1] if self._outages else Span(-inf)
+        since = last.begin if last.end == now < last.begin + SHORTEST_OUTAGE else now
+        if spans and since < spans[-1].end + SHORTEST_RETURN:
             spans[-1].end = inf
-        elif self._outages and (last := self._outages[-1]).end == now < last.begin + SHORTEST_OUTAGE:
-            spans.append(Span(last.begin))
         else:
-            spans.append(Span(now))
+            spans.append(Span(since))

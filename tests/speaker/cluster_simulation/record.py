@@ -34,6 +34,8 @@ SLACK: Final = 1.1
 WIDE_SLACK: Final = 2.0
 OUTAGE_SLACK: Final = 3.0
 """The same for the start of a hang, and of an outage of the network.  Only timeouts show these."""
+DEAF_SLACK: Final = 5.0
+"""Seconds for which a node that receives nothing may not seem silent, because it still sends."""
 RETURN_TIME: Final = 4.0
 """Seconds that the speakers may need to hear each other again.  Faults that are closer are one episode."""
 SURE_TIME: Final = 4.0
@@ -69,6 +71,7 @@ class Truth:
     def _list_conditions(self) -> Iterator[tuple[str, str]]:
         world, lan = self._world, self._world.lan
         cut = {name for pair in lan.cut for name in pair}
+        deaf = {receiver for sender, receiver in lan.cut if (receiver, sender) not in lan.cut}
         failed = set()
         for name, machine in world.machines.items():
             plane = world.find_control_plane(name)
@@ -83,6 +86,7 @@ class Truth:
                 "stopped": bool(world.speakers[name].stops) and machine.has_kubelet,
                 "no witness": not is_watching,
                 "no API": not world.reaches_api(name),
+                "deaf": name in deaf,
                 "apart": name not in lan.working,
             }
             if conditions["off"] or conditions["frozen"] or name in cut or conditions["no speaker"]:
@@ -256,7 +260,8 @@ class RecordKeeper:
                 # A speaker that has announced its stop is not missed.
                 was_running &= not truth.held(["stopped"], name, span.begin, span.begin + SLACK)
                 is_required = span.end - span.begin >= shortest and was_running and is_watched(span, name)
-                if is_required and not is_covered(Kind.NODE, name, span, delay):
+                is_deaf = truth.held(["deaf"], name, span.begin, span.begin)
+                if is_required and not is_covered(Kind.NODE, name, span, DEAF_SLACK if is_deaf else delay):
                     yield f"the record lacks that {name} has failed from {span.begin:.1f} to {span.end:.1f}"
         for span in truth.find(["no LAN"]):
             is_seen = len(truth.list_witnesses(Span(span.begin, span.end + 60))) == len(world.names) > 2

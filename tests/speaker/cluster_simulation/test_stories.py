@@ -109,6 +109,7 @@ STORIES = {
     "a node dies just before most witnesses restart": draw_story(103015),
     "one node stays cut off after an outage of the network": draw_story(103497),
     "a node is cut off while the only other peer boots": draw_story(105260),
+    "the last node pauses while it has no majority": draw_story(106621),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
