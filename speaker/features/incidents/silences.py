@@ -6,7 +6,7 @@ A silence shows no cause, so the node itself tells it: each speaker gossips its 
     another boot ID                     reboot
     counted an outage of its network    cut off
     counted a pause                     pause
-    both                                pause, if that is at least half as long
+    both                                pause, if that explains half of the silence
     none of these                       unknown
 
 An interruption counts only if it has certainly begun before the node's return.
@@ -52,21 +52,16 @@ _FINAL_STATES: Final = {NodeState.RETURNED, NodeState.REBOOTED, NodeState.UNWATC
 class _Interruption(NamedTuple):
     """A pause or an outage that a speaker has just gossiped."""
 
-    seconds: float = 0.0
-    cause: str = ""
-
-    @property
-    def weight(self) -> float:
-        """An outage can include a pause, which is then the cause if it explains half of that time."""
-        return self.seconds * (2 if self.cause == Cause.PAUSE else 1)
+    seconds: float
+    cause: Cause
 
 
 @dataclass(slots=True)
 class _Silence:
     incident: Incident
     noticed_at: float
-    interruption: _Interruption = field(default_factory=_Interruption)
-    """The weightiest one that the node has had meanwhile."""
+    interruptions: dict[str, float] = field(default_factory=dict)
+    """For each cause that the node has told meanwhile, the most seconds."""
     is_resumed: bool = False
     """True if no speaker has watched for a while, in which the node may have been back."""
     back_at: float = inf
@@ -79,6 +74,12 @@ class _Silence:
 
     def update(self, **fields: Any) -> None:
         self.incident = replace(self.incident, **fields)
+
+    def find_cause(self) -> str:
+        """Prefer a pause, because a node also counts as cut off while it is the others that have failed."""
+        paused, cut_off = (self.interruptions.get(each, 0.0) for each in (Cause.PAUSE, Cause.CUT_OFF))
+        explains_half = paused and 2 * paused >= min(cut_off, self.back_at - self.noticed_at)
+        return self.incident.cause or (Cause.PAUSE if explains_half else Cause.CUT_OFF if cut_off else "")
 
 
 @dataclass(slots=True)
@@ -170,9 +171,11 @@ class Silences:
     def _note_interruption(self, name: str, interruption: _Interruption, now: float) -> None:
         """Relate it to the node's silence and to this speaker's outage.  It has ended by now."""
         latest_begin, outage = now - interruption.seconds, self._outage
-        if (silence := self._silences.get(name)) and latest_begin < silence.back_at:
-            silence.interruption = max(silence.interruption, interruption, key=lambda each: each.weight)
-        if interruption.cause == Cause.PAUSE:
+        cause, silence = interruption.cause, self._silences.get(name)
+        has_missed_me = cause == Cause.CUT_OFF and now < self._blind[1] + MAX_DETECTION_TIME
+        if silence and latest_begin < silence.back_at and not has_missed_me:
+            silence.interruptions[cause] = max(silence.interruptions.get(cause, 0.0), interruption.seconds)
+        if cause == Cause.PAUSE:
             if name == self._me:
                 self._blind = latest_begin - HEARTBEAT, now
             if outage is not None and latest_begin < outage.end:
@@ -255,9 +258,10 @@ class Silences:
     def _begin_outage(self, young: Iterable[_Silence], now: float) -> _Outage:
         """Date an outage by the median of the new silences, because some may be faults of single nodes."""
         lost = {each.incident.subject: each.incident for each in young if each.back_at == inf}
-        begins = sorted((each.begin, each.is_begin_unknown) for each in lost.values()) or [(now, False)]
+        begins = sorted((each.begin, each.is_begin_unknown) for each in lost.values())
+        median = begins[len(begins) // 2] if begins else (now - ROLL_CALL_TIME, True)
         living = self._members.keys() - (self.silent_nodes - lost.keys())
-        return _Outage(*begins[len(begins) // 2], living)
+        return _Outage(*median, living)
 
     def add_services(self, node: str, services: Iterable[str], *, have_moved: bool = False) -> None:
         if silence := self._silences.get(node):
@@ -342,7 +346,7 @@ class Silences:
             self._outage = None
 
     def _finish(self, silence: _Silence) -> None:
-        cause = silence.incident.cause or silence.interruption.cause
+        cause = silence.find_cause()
         is_end_unknown = silence.incident.is_end_unknown or silence.is_resumed
         # The kernel of a paused node can reply while its programs still stand still.
         has_paused = cause == Cause.PAUSE and silence.speaker_back_at < inf

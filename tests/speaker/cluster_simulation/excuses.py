@@ -108,6 +108,15 @@ def missed_the_outage(world: World, connection: Connection) -> bool:
     )
 
 
+def has_not_met_the_late_node(world: World, connection: Connection) -> bool:
+    """Apply failover.md: it "waits until all nodes that it has met are back"."""
+    plane = world.find_control_plane(connection.reset_by)
+    if plane is None or plane.members is None or not world.lan.late_ports:
+        return False
+    met = {each.name for each in plane.members.members} | {each.node for each in plane.members.absences}
+    return not {connection.first_node, connection.pod.node} <= met
+
+
 def speaker_is_late_after_the_boot(world: World, connection: Connection) -> bool:
     """Apply failover.md: so are "the clients that still wait when their node boots, if its speaker
     starts more than a minute after its kubelet".
@@ -149,7 +158,7 @@ def lacks_proof(world: World, name: str) -> bool:
 
 
 def has_majority(world: World, name: str) -> bool:
-    """Apply failover.md: after an outage, a speaker "also waits until all nodes are back, for at most 40 s".
+    """Apply failover.md: after an outage, a speaker also waits for the other nodes, "for at most 40 s".
 
     So the limits of a hanging client begin again when the majority returns.
     """
@@ -185,6 +194,7 @@ FOR_RESETS: Final = (
     moved_without_persistence,
     owner_has_not_met_the_first_node,
     missed_the_outage,
+    has_not_met_the_late_node,
     pair_has_no_gateway,
 )
 FOR_HANGING_CLIENTS: Final = (

@@ -110,6 +110,9 @@ STORIES = {
     "one node stays cut off after an outage of the network": draw_story(103497),
     "a node is cut off while the only other peer boots": draw_story(105260),
     "the last node pauses while it has no majority": draw_story(106621),
+    "a node pauses just before the others wake up": draw_story(108297),
+    "a node misses its majority only because the witness pauses": draw_story(108490),
+    "the roll call notices an outage before gossip does": draw_story(108450),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
