@@ -260,8 +260,11 @@ class RecordKeeper:
                 # A speaker that has announced its stop is not missed.
                 was_running &= not truth.held(["stopped"], name, span.begin, span.begin + SLACK)
                 is_required = span.end - span.begin >= shortest and was_running and is_watched(span, name)
-                is_deaf = truth.held(["deaf"], name, span.begin, span.begin)
-                if is_required and not is_covered(Kind.NODE, name, span, DEAF_SLACK if is_deaf else delay):
+                late, early = (
+                    DEAF_SLACK * truth.held(["deaf"], name, at, at) for at in (span.begin, span.end)
+                )
+                silent = Span(span.begin, span.end - early)
+                if is_required and not is_covered(Kind.NODE, name, silent, max(late, delay)):
                     yield f"the record lacks that {name} has failed from {span.begin:.1f} to {span.end:.1f}"
         for span in truth.find(["no LAN"]):
             is_seen = len(truth.list_witnesses(Span(span.begin, span.end + 60))) == len(world.names) > 2
