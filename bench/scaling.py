@@ -3,7 +3,10 @@
     python bench/scaling.py [--only WORD...] [--baseline CHECKOUT] [--runs N]
 
 Needs root.  The rows are in `bench/workloads`.  Each figure is the median of the runs, and leaves out the
-start of the process, which would hide growth.  A factor of memory counts from 1 MiB, because less is noise.
+start of the process, which would hide growth.  A factor of memory counts from 2 MiB, because a process
+hides that much in its free heap.  If a row's function calls are counted and grow at most 12-fold, its time
+may grow 20-fold, because large data outgrow the processor's cache.
+
 With `--baseline`, the two checkouts take turns, and the baseline's figures are in the columns "before".
 """
 
@@ -26,8 +29,10 @@ MODULES: Final = ("endpoint_changes", "edits", "allocation", "webhook", "command
 """The modules of `bench/workloads`, in the order of the table."""
 SCALE: Final = 10
 MOST_GROWTH: Final = 12.0
+MOST_GROWTH_BY_CACHE: Final = 20.0
 MIB: Final = 2**20
-COLUMNS: Final = ("CPU time, ms", "growth", "memory, MiB", "growth")
+LEAST_MEMORY: Final = 2 * MIB
+COLUMNS: Final = ("CPU time, ms", "growth", "growth of calls", "memory, MiB", "growth")
 
 
 class Growth(NamedTuple):
@@ -42,11 +47,19 @@ class Growth(NamedTuple):
 
     @property
     def memory_factor(self) -> float:
-        return max(self.large.memory_bytes, MIB) / max(self.usual.memory_bytes, MIB)
+        return max(self.large.memory_bytes, LEAST_MEMORY) / max(self.usual.memory_bytes, LEAST_MEMORY)
+
+    @property
+    def call_factor(self) -> float:
+        return self.large.calls / self.usual.calls if self.usual.calls else 0.0
+
+    @property
+    def cpu_limit(self) -> float:
+        return MOST_GROWTH_BY_CACHE if 0 < self.call_factor <= MOST_GROWTH else MOST_GROWTH
 
     @property
     def is_missed(self) -> bool:
-        return max(self.cpu_factor, self.memory_factor) > MOST_GROWTH
+        return self.cpu_factor > self.cpu_limit or self.memory_factor > MOST_GROWTH
 
 
 def measure(group: Group, sources: Sequence[Path], runs: int) -> Iterator[tuple[str, list[Growth | None]]]:
@@ -76,14 +89,15 @@ def format_cells(growth: Growth | None) -> list[str]:
         return ["-"] * len(COLUMNS)
     return [
         " → ".join(f"{1000 * cost.cpu_seconds:,.{int(cost.cpu_seconds < 0.1)}f}" for cost in growth),
-        format_factor(growth.cpu_factor),
+        format_factor(growth.cpu_factor, growth.cpu_limit),
+        f"{growth.call_factor:.1f}" if growth.call_factor else "",
         " → ".join(f"{cost.memory_bytes / MIB:,.1f}" for cost in growth),
         format_factor(growth.memory_factor),
     ]
 
 
-def format_factor(factor: float) -> str:
-    return f"**{factor:.1f}**" if factor > MOST_GROWTH else f"{factor:.1f}"
+def format_factor(factor: float, limit: float = MOST_GROWTH) -> str:
+    return f"**{factor:.1f}**" if factor > limit else f"{factor:.1f}"
 
 
 def print_row(*cells: str) -> None:

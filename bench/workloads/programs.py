@@ -12,7 +12,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from bench.workloads.workload import Cost, python_in, require
+from bench.workloads.workload import Cost, count_calls, python_in, require
 
 Starter: TypeAlias = Callable[..., subprocess.Popen[bytes]]
 
@@ -22,23 +22,33 @@ MOST_CPU_SECONDS: Final = 120
 
 
 def measure_command(
-    source: Path, words: Sequence[str], expected: str, start: Starter = subprocess.Popen
+    source: Path,
+    words: Sequence[str],
+    expected: str,
+    start: Starter = subprocess.Popen,
+    *,
+    counts: bool = False,
 ) -> Cost:
-    """Run `crier`, `memberlist` or `bgp_lite` with arguments.  Its output must contain `expected`."""
-    command = (*python_in(source, f"from {__name__} import run_and_report; run_and_report()"), *words)
+    """Run `crier`, `memberlist` or `bgp_lite` with arguments.  Its output must contain `expected`.
+
+    With `counts`, only the number of calls is right, because counting them is slow.
+    """
+    code = f"from {__name__} import run_and_report; run_and_report(counts={counts})"
+    command = (*python_in(source, code), *words)
     process = start(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
     output = process.communicate()[0].decode()
     problem = f"{' '.join(words)} has ended with status {process.returncode}: {output[-500:]}"
     require(process.returncode == 0 and expected in output, problem)
-    return Cost(*map(float, output.split()[-2:]))
+    return Cost(*map(float, output.split()[-3:]))
 
 
 def measure_short_command(source: Path, words: Sequence[str], expected: str) -> Cost:
-    """Return the lowest cost of some runs, because a short one is noisy."""
-    return min(measure_command(source, words, expected) for _ in range(REPEATS))
+    """Return the lowest cost of some runs, because a short one is noisy, and the number of calls."""
+    lowest = min(measure_command(source, words, expected) for _ in range(REPEATS))
+    return lowest._replace(calls=measure_command(source, words, expected, counts=True).calls)
 
 
-def run_and_report() -> None:
+def run_and_report(*, counts: bool) -> None:
     """Run the command in the arguments of this process, and print its cost."""
     resource.setrlimit(resource.RLIMIT_CPU, (MOST_CPU_SECONDS, MOST_CPU_SECONDS))
     program = sys.argv.pop(1)
@@ -46,8 +56,12 @@ def run_and_report() -> None:
     if program == "crier":
         import_module("crier_cli.common.dispatch").module_of(sys.argv[1])
     began, memory = time.process_time(), read_memory(os.getpid(), "VmRSS")
-    main()
-    print(f"\n{time.process_time() - began} {read_memory(os.getpid(), 'VmHWM') - memory}")
+    calls = 0
+    if counts:
+        calls = count_calls(main)
+    else:
+        main()
+    print(f"\n{time.process_time() - began} {read_memory(os.getpid(), 'VmHWM') - memory} {calls}")
 
 
 def read_memory(pid: int, field: str) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import cProfile
 import gc
 import json
 import subprocess
@@ -20,6 +21,8 @@ class Cost(NamedTuple):
 
     cpu_seconds: float
     memory_bytes: float
+    calls: float = 0
+    """The number of function calls, which no cache and no other process changes; 0 if not counted."""
 
 
 class Group(NamedTuple):
@@ -63,14 +66,20 @@ def in_own_process(measure: Callable[[int], Mapping[str, Cost]]) -> Callable[[in
 
 
 def measure_call(work: Callable[[], object]) -> Cost:
-    """Call `work` twice: for its CPU time, then for the peak of its allocations, since tracing is slow."""
+    """Call `work` twice: for its CPU time, then for its calls and allocations, since tracing is slow."""
     gc.collect()
     began = time.process_time()
     work()
     seconds = time.process_time() - began
     tracemalloc.start()
     try:
-        work()
-        return Cost(seconds, tracemalloc.get_traced_memory()[1])
+        calls = count_calls(work)
+        return Cost(seconds, tracemalloc.get_traced_memory()[1], calls)
     finally:
         tracemalloc.stop()
+
+
+def count_calls(work: Callable[[], object]) -> int:
+    with cProfile.Profile(subcalls=False) as profile:
+        work()
+    return sum(entry.callcount for entry in profile.getstats())
