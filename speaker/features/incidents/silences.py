@@ -177,7 +177,7 @@ class Silences:
             silence.interruptions[cause] = max(silence.interruptions.get(cause, 0.0), interruption.seconds)
         if cause == Cause.PAUSE:
             if name == self._me:
-                self._blind = latest_begin - HEARTBEAT, now
+                self._note_own_pause(latest_begin, now)
             if outage is not None and latest_begin < outage.end:
                 outage.paused.add(name)
         elif outage is not None and name in outage.peers and name not in outage.shared:
@@ -185,6 +185,11 @@ class Silences:
             if lateness <= SETTLE_TIME and latest_begin < outage.end:
                 outage.is_begin_unknown |= lateness > ROLL_CALL_TIME  # this node was cut off first
                 outage.shared[name] = interruption.seconds
+
+    def _note_own_pause(self, latest_begin: float, now: float) -> None:
+        self._blind = latest_begin - HEARTBEAT, now
+        for silence in self._silences.values():
+            silence.is_resumed |= silence.noticed_at <= now - SETTLE_TIME and silence.back_at == inf
 
     def _begin(self, absence: Absence, age: float, node: Node | None, now: float) -> None:
         """Begin a node's silence.  `age`: the seconds since its speaker's last reply."""

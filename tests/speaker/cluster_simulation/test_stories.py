@@ -113,6 +113,7 @@ STORIES = {
     "a node pauses just before the others wake up": draw_story(108297),
     "a node misses its majority only because the witness pauses": draw_story(108490),
     "the roll call notices an outage before gossip does": draw_story(108450),
+    "a witness pauses while a node returns and fails again": draw_story(111426),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
