@@ -28,6 +28,7 @@ from crier.kube.model.incidents import (
     Kind,
     digest,
     encode,
+    sign,
 )
 
 TOLERANCE: Final = 2.0
@@ -165,7 +166,24 @@ def _add(entries: list[Incident], new: Incident) -> None:
         entries.append(new)
         return
     at = min(found, key=lambda at: abs(find_sort_time(entries[at]) - find_sort_time(new)))
-    entries[at] = _merge(entries[at], new)
+    entries[at] = merged = _merge(entries[at], new)
+    goes_on = not new.is_end_unknown and 0 < merged.end < new.end - 2 * TOLERANCE
+    if new.kind == Kind.NODE and goes_on and not merged.is_abandoned:
+        _add(entries, _make_rest(new, since=merged.end))
+
+
+def _make_rest(silence: Incident, since: float) -> Incident:
+    """Return the end of a silence whose entry another witness has closed, because it saw a short return."""
+    rest = Incident(
+        kind=Kind.NODE,
+        subject=silence.subject,
+        begin=since,
+        is_begin_unknown=True,
+        end=silence.end,
+        cause=silence.cause,
+        is_planned=silence.is_planned,
+    )
+    return sign(rest, silence.sources.get(silence.id, ""))
 
 
 def _is_same(known: Incident, new: Incident) -> bool:

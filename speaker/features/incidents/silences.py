@@ -189,7 +189,8 @@ class Silences:
     def _note_own_pause(self, latest_begin: float, now: float) -> None:
         self._blind = latest_begin - HEARTBEAT, now
         for silence in self._silences.values():
-            silence.is_resumed |= silence.noticed_at <= now - SETTLE_TIME and silence.back_at == inf
+            is_old = silence.noticed_at <= now - SETTLE_TIME
+            silence.is_resumed |= is_old and silence.speaker_back_at > latest_begin
 
     def _begin(self, absence: Absence, age: float, node: Node | None, now: float) -> None:
         """Begin a node's silence.  `age`: the seconds since its speaker's last reply."""

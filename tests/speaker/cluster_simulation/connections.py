@@ -51,6 +51,8 @@ class Connection:
     """Since when it is lost, and Kubernetes has dropped its pod."""
     given_up_at: float = inf
     """When the detour of its first node has first tried to reset it."""
+    has_moved: bool = False
+    """True if its VIP has ever left its first node."""
     has_majority: bool = True
     """Whether the node that must end it reached a majority when the oracles last looked."""
     reset_by: str = ""
@@ -146,6 +148,7 @@ class Connections:
         dead = {plane.name: plane.detour.dead for plane in planes if plane.detour.dead}
         for each in list(self.open.values()):
             first = each.first_node
+            each.has_moved |= each.target is Target.VIP and self.owners[each.pod.service] != first
             is_dead = first in dead and each.pod.address.packed in dead[first].get(each.address, ())
             if is_dead:
                 each.given_up_at = min(each.given_up_at, self._world.now)

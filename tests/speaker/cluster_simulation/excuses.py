@@ -46,7 +46,7 @@ def owner_has_not_met_the_first_node(world: World, connection: Connection) -> bo
 
 def waits_without_persistence(world: World, connection: Connection) -> bool:
     """Apply failover.md: "The clients of a node without connection persistence" learn only when they send."""
-    return not world.site.has_persistence and _has_lost_first_node(connection)
+    return not world.site.has_persistence and (_has_lost_first_node(connection) or connection.has_moved)
 
 
 def connected_just_before_the_death(world: World, connection: Connection) -> bool:
@@ -69,6 +69,8 @@ def speaker_started_after_the_death(world: World, connection: Connection) -> boo
     helpers = connection.backups if _has_lost_first_node(connection) else {first}
     dead = first if _has_lost_first_node(connection) else connection.pod.node
     lost_at = world.lan.find_start_of_absence(dead, connection.lost[dead])
+    hangs = (each for each in world.story.events if each.kind is Kind.HANG and int(dead[1:]) in each.nodes)
+    lost_at = next((each.at for each in hangs if each.at <= lost_at <= each.end), lost_at)  # it sends no list
     return bool(helpers) and all(
         _lacked_speaker(world, name, lost_at - SHARING_TIME, world.now) for name in helpers
     )

@@ -114,6 +114,7 @@ STORIES = {
     "a node misses its majority only because the witness pauses": draw_story(108490),
     "the roll call notices an outage before gossip does": draw_story(108450),
     "a witness pauses while a node returns and fails again": draw_story(111426),
+    "only a witness that then pauses notices a short return": draw_story(112760),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
