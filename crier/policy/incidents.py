@@ -28,7 +28,6 @@ from crier.kube.model.incidents import (
     Kind,
     digest,
     encode,
-    sign,
 )
 
 TOLERANCE: Final = 2.0
@@ -49,7 +48,13 @@ def merge_reports(record: Iterable[Incident], reported: Iterable[Incident]) -> l
         by_subject[incident.kind, incident.subject].append(incident)
     for new in sorted(reported, key=_rank_report):
         entries = by_subject[new.kind, new.subject]
-        (_add_gaps if new.kind == Kind.SERVICE else _add)(entries, new)
+        match new.kind:
+            case Kind.NODE:
+                _add_silence(entries, new)
+            case Kind.SERVICE:
+                _add_gaps(entries, new)
+            case _:
+                _add(entries, new)
         del entries[: -2 * MAX_RECORDED]  # bounds the work for forged reports
     merged = (each for entries in by_subject.values() for each in _close_superseded(entries))
     return sorted(merged, key=lambda each: (find_sort_time(each), each.kind, each.subject))
@@ -158,32 +163,31 @@ def _take_first[T](entries: Mapping[str, T], count: int) -> dict[str, T]:
     return {name: entries[name] for name in sorted(entries)[:count]}
 
 
-def _add(entries: list[Incident], new: Incident) -> None:
-    """Merge an incident into the entry of the same episode, or append it."""
+def _add(entries: list[Incident], new: Incident) -> Incident:
+    """Merge an incident into the entry of the same episode, or append it.  Return that entry."""
     found = [at for at, each in enumerate(entries) if new.id in each.sources]
     found = found or [at for at, each in enumerate(entries) if _is_same(each, new)]
     if not found:
         entries.append(new)
-        return
+        return new
     at = min(found, key=lambda at: abs(find_sort_time(entries[at]) - find_sort_time(new)))
-    entries[at] = merged = _merge(entries[at], new)
-    goes_on = not new.is_end_unknown and 0 < merged.end < new.end - 2 * TOLERANCE
-    if new.kind == Kind.NODE and goes_on and not merged.is_abandoned:
-        _add(entries, _make_rest(new, since=merged.end))
+    entries[at] = _merge(entries[at], new)
+    return entries[at]
 
 
-def _make_rest(silence: Incident, since: float) -> Incident:
-    """Return the end of a silence whose entry another witness has closed, because it saw a short return."""
-    rest = Incident(
-        kind=Kind.NODE,
-        subject=silence.subject,
-        begin=since,
-        is_begin_unknown=True,
-        end=silence.end,
-        cause=silence.cause,
-        is_planned=silence.is_planned,
-    )
-    return sign(rest, silence.sources.get(silence.id, ""))
+def _add_silence(entries: list[Incident], new: Incident) -> None:
+    """Also add what lies before and after the entry, whose first witness may have seen a short return."""
+    entry, parts = _add(entries, new), []
+    if not new.end or not entry.end or entry.is_abandoned:
+        return
+    whole = Incident(kind=new.kind, subject=new.subject, begin=new.begin, end=new.end, cause=new.cause)
+    if not new.is_begin_unknown and new.begin < entry.begin - 2 * TOLERANCE:
+        parts.append(replace(whole, end=min(new.end, entry.begin), is_end_unknown=True))
+    if not new.is_end_unknown and new.end > entry.end + 2 * TOLERANCE:
+        parts.append(replace(whole, begin=max(new.begin, entry.end), is_begin_unknown=True))
+    for part in parts:
+        name, witness = digest(part), new.sources.get(new.id, "")
+        _add(entries, replace(part, id=name, is_planned=new.is_planned, sources={name: witness}))
 
 
 def _is_same(known: Incident, new: Incident) -> bool:

@@ -240,3 +240,16 @@ def test_outages_that_are_too_old_for_the_list_are_not_built(monkeypatch):
     monkeypatch.setattr(incidents, "Outage", built := Mock(wraps=incidents.Outage))
     assert list_outages(record, services) == everything[-10:]
     assert built.call_count == 15
+
+
+@pytest.mark.parametrize(
+    ("short", "times"), [((10, 20), [(10, 20), (20, 60)]), ((50, 60), [(10, 50), (50, 60)])]
+)
+def test_a_closed_entry_hides_no_part_of_a_longer_silence(short, times):
+    def report(witness, begin, end):
+        return sign(Incident(kind=Kind.NODE, subject="a", begin=begin, end=end), witness)
+
+    longer = [report("v", 10, 60)]
+    record = merge_reports([report("u", *short)], longer)
+    assert [(each.begin, each.end) for each in record] == times
+    assert merge_reports(record, longer) == record

@@ -127,6 +127,15 @@ def speaker_is_late_after_the_boot(world: World, connection: Connection) -> bool
     return connection.lost.get(node, inf) < world.machines[node].speaker_was_late_at
 
 
+def reboot_has_made_no_silence(world: World, connection: Connection) -> bool:
+    """Apply failover.md: so are "those of a node that hangs, and then reboots within 3 s"."""
+    node = connection.pod.node
+    lost_at = connection.lost.get(node, inf)
+    events = [each for each in world.story.events if int(node[1:]) in each.nodes]
+    has_hung = any(each.kind is Kind.HANG and each.at < lost_at < each.end for each in events)
+    return has_hung and any(each.at == lost_at and each.seconds <= 3 for each in events)
+
+
 def reset_was_lost(world: World, connection: Connection) -> bool:
     """Apply failover.md: so are "clients whose reset is lost, because the network fails at that moment"."""
     outages = (
@@ -206,6 +215,7 @@ FOR_HANGING_CLIENTS: Final = (
     dead_node_had_no_speaker,
     missed_the_whole_silence,
     speaker_is_late_after_the_boot,
+    reboot_has_made_no_silence,
     reset_was_lost,
 )
 FOR_MOVED_VIPS: Final = (vip_waits_without_persistence, node_keeps_failing, node_was_not_ready)

@@ -115,6 +115,7 @@ STORIES = {
     "the roll call notices an outage before gossip does": draw_story(108450),
     "a witness pauses while a node returns and fails again": draw_story(111426),
     "only a witness that then pauses notices a short return": draw_story(112760),
+    "a new speaker sees only the second of two pauses": draw_story(115104),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
