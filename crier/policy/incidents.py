@@ -60,11 +60,11 @@ def merge_reports(record: Iterable[Incident], reported: Iterable[Incident]) -> l
     return sorted(merged, key=lambda each: (find_sort_time(each), each.kind, each.subject))
 
 
-def _rank_report(incident: Incident) -> tuple[bool, float]:
-    """Let the witness go first that has seen a node's earliest return.  Others go in their order."""
+def _rank_report(incident: Incident) -> tuple[bool, bool, float]:
+    """Let the witness go first that has seen a node's return, and then the earlier silence."""
     if incident.kind == Kind.NODE:
-        return incident.is_end_unknown, incident.end or inf
-    return False, incident.begin
+        return incident.is_end_unknown, incident.is_begin_unknown, incident.begin + (incident.end or inf)
+    return False, False, incident.begin
 
 
 def _close_superseded(entries: Sequence[Incident]) -> Iterator[Incident]:
@@ -180,14 +180,16 @@ def _add_silence(entries: list[Incident], new: Incident) -> None:
     entry, parts = _add(entries, new), []
     if not new.end or not entry.end or entry.is_abandoned:
         return
-    whole = Incident(kind=new.kind, subject=new.subject, begin=new.begin, end=new.end, cause=new.cause)
-    if not new.is_begin_unknown and new.begin < entry.begin - 2 * TOLERANCE:
+    whole = Incident(
+        kind=new.kind, subject=new.subject, begin=new.begin, end=new.end, is_planned=new.is_planned
+    )
+    if not (new.is_begin_unknown or entry.is_begin_unknown) and new.begin < entry.begin - 2 * TOLERANCE:
         parts.append(replace(whole, end=min(new.end, entry.begin), is_end_unknown=True))
     if not new.is_end_unknown and new.end > entry.end + 2 * TOLERANCE:
         parts.append(replace(whole, begin=max(new.begin, entry.end), is_begin_unknown=True))
     for part in parts:
         name, witness = digest(part), new.sources.get(new.id, "")
-        _add(entries, replace(part, id=name, is_planned=new.is_planned, sources={name: witness}))
+        _add(entries, replace(part, id=name, sources={name: witness}))
 
 
 def _is_same(known: Incident, new: Incident) -> bool:

@@ -91,6 +91,8 @@ class _Outage:
     peers: AbstractSet[str]
     """The nodes that were alive until then."""
     end: float = inf
+    was_cut_off: bool = False
+    """True if the roll call has confirmed it."""
     lost: set[str] = field(default_factory=set)
     """The nodes that it has not heard."""
     shared: dict[str, float] = field(default_factory=dict)
@@ -254,6 +256,7 @@ class Silences:
             self._outage = outage = self._begin_outage(young, now)
         if outage is None:
             return
+        outage.was_cut_off |= side is OwnSide.CUT_OFF
         outage.end = inf if is_blind else min(outage.end, now)
         for silence in (each for each in young if is_blind and each.back_at == inf):
             silence.is_doubtful = True
@@ -326,7 +329,7 @@ class Silences:
 
     def _outlasts_doubt(self, silence: _Silence) -> bool:
         """Return whether a silence still lasts, or was so long that the roll call would have noticed."""
-        was_connected = self._outage is not None and self._me not in self._outage.shared
+        was_connected = self._outage is not None and not self._outage.was_cut_off
         return silence.back_at == inf or (
             was_connected and silence.back_at > silence.noticed_at + ROLL_CALL_TIME
         )

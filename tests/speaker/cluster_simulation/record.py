@@ -46,7 +46,7 @@ WRITE_TIME: Final = 10.0
 INDEX_TIME: Final = 20.0
 """Seconds between two times at which the speakers read the receipts."""
 
-_FAULTS: Final = ("off", "frozen", "cut", "no speaker")
+_FAULTS: Final = ("off", "frozen", "hard to reach", "no speaker")
 _EVIDENCE: Final = {Cause.REBOOT: "off", Cause.PAUSE: "frozen", Cause.CUT_OFF: "cut"}
 
 
@@ -71,6 +71,7 @@ class Truth:
     def _list_conditions(self) -> Iterator[tuple[str, str]]:
         world, lan = self._world, self._world.lan
         cut = {name for pair in lan.cut for name in pair}
+        cut_within = {name for pair in lan.cut if lan.working >= set(pair) for name in pair}
         deaf = {receiver for sender, receiver in lan.cut if (receiver, sender) not in lan.cut}
         failed = set()
         for name, machine in world.machines.items():
@@ -86,6 +87,7 @@ class Truth:
                 "stopped": bool(world.speakers[name].stops) and machine.has_kubelet,
                 "no witness": not is_watching,
                 "no API": not world.reaches_api(name),
+                "hard to reach": name in cut and (name in cut_within or name not in lan.working),
                 "deaf": name in deaf,
                 "apart": name not in lan.working,
             }
