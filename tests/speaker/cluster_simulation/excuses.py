@@ -70,7 +70,8 @@ def speaker_started_after_the_death(world: World, connection: Connection) -> boo
     dead = first if _has_lost_first_node(connection) else connection.pod.node
     lost_at = world.lan.find_start_of_absence(dead, connection.lost[dead])
     hangs = (each for each in world.story.events if each.kind is Kind.HANG and int(dead[1:]) in each.nodes)
-    lost_at = next((each.at for each in hangs if each.at <= lost_at <= each.end), lost_at)  # it sends no list
+    # A node that hangs sends no list.
+    lost_at = next((each.at for each in hangs if each.at <= lost_at <= each.end + SHARING_TIME), lost_at)
     return bool(helpers) and all(
         _lacked_speaker(world, name, lost_at - SHARING_TIME, world.now) for name in helpers
     )

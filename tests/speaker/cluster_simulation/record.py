@@ -71,7 +71,8 @@ class Truth:
     def _list_conditions(self) -> Iterator[tuple[str, str]]:
         world, lan = self._world, self._world.lan
         cut = {name for pair in lan.cut for name in pair}
-        cut_within = {name for pair in lan.cut if lan.working >= set(pair) for name in pair}
+        majority = lan.working if 2 * len(lan.working) > len(world.names) else frozenset()
+        cut_within = {name for pair in lan.cut if majority >= set(pair) for name in pair}
         deaf = {receiver for sender, receiver in lan.cut if (receiver, sender) not in lan.cut}
         failed = set()
         for name, machine in world.machines.items():
@@ -87,7 +88,7 @@ class Truth:
                 "stopped": bool(world.speakers[name].stops) and machine.has_kubelet,
                 "no witness": not is_watching,
                 "no API": not world.reaches_api(name),
-                "hard to reach": name in cut and (name in cut_within or name not in lan.working),
+                "hard to reach": name in cut and (name in cut_within or name not in majority),
                 "deaf": name in deaf,
                 "apart": name not in lan.working,
             }
