@@ -46,7 +46,10 @@ def merge_reports(record: Iterable[Incident], reported: Iterable[Incident]) -> l
     by_subject: defaultdict[tuple[str, str], list[Incident]] = defaultdict(list)
     for incident in record:
         by_subject[incident.kind, incident.subject].append(incident)
-    for new in sorted(reported, key=_rank_report):
+    # An open entry gets the end from its own witnesses, before a later silence can be mistaken for it.
+    silences = (each for (kind, _), entries in by_subject.items() if kind == Kind.NODE for each in entries)
+    followed = {name for each in silences if not each.end for name in each.sources}
+    for new in sorted(reported, key=lambda each: (each.id not in followed, _rank_report(each))):
         entries = by_subject[new.kind, new.subject]
         match new.kind:
             case Kind.NODE:
