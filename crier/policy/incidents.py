@@ -75,7 +75,8 @@ def _close_superseded(entries: Sequence[Incident]) -> Iterator[Incident]:
     heard_at = [each.begin for each in entries if each.kind == Kind.NODE and not each.is_begin_unknown]
     for entry in entries:
         is_dated = not entry.end and not entry.is_begin_unknown
-        later = [at for at in heard_at if at > _find_last_sight(entry) + TOLERANCE] if is_dated else ()
+        after = _find_last_sight(entry) + TOLERANCE
+        later = [at for at in heard_at if at > after] if is_dated else ()
         yield replace(entry, end=min(later), is_end_unknown=True) if later else entry
 
 

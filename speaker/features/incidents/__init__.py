@@ -1,7 +1,8 @@
 """Makes this speaker a witness of incidents, which it reports in its Lease for the controller's record.
 
     journal.py        the incidents of the report
-    silences.py       the silences of other nodes, and the outages of the network
+    silences.py       the silences of other nodes
+    outage.py         whether an outage of this node was one of the network
     service_gaps.py   the times in which a Service had no announcement, or no ready pod on a living node
     sessions.py       this node's lost BGP sessions
     first_start.py    whether no speaker ran before this one

@@ -12,8 +12,7 @@ A silence shows no cause, so the node itself tells it: each speaker gossips its 
 An interruption counts only if it has certainly begun before the node's return.
 
 While this node's network is down, all peers seem silent.  Such a silence is *doubtful*.  It counts only if it
-outlasts the outage, or if the node has paused or rebooted.  If most nodes have had that outage, it was one of
-the network.  Otherwise this node was cut off, which the others report.
+outlasts the outage (`outage.py`), or if the node has paused or rebooted.
 """
 
 from __future__ import annotations
@@ -29,6 +28,7 @@ from msgspec.structs import replace
 from crier.kube.model.incidents import MAX_WITNESSES, Cause, Connections, Incident, Kind, Takeover, sign
 from crier.kube.model.node import Node
 from speaker.features.incidents.journal import SHORT_TIME, Journal
+from speaker.features.incidents.outage import ROLL_CALL_TIME, Outage
 from speaker.ipc.absences import HEARTBEAT, Absence, NodeState, OwnSide
 from speaker.ipc.messages import Members, MemberStatus
 
@@ -37,8 +37,6 @@ MIN_SILENCE: Final = 1.0
 MAX_DETECTION_TIME: Final = 1.5
 MAX_HANG_DETECTION_TIME: Final = 6.0
 """Seconds after a node's last reply within which this speaker notices its silence, unless it is blind."""
-ROLL_CALL_TIME: Final = 3.0
-"""Seconds after the loss of all peers within which the roll call says that this speaker is cut off."""
 SETTLE_TIME: Final = 5.0
 """Seconds after a return within which peers are heard again, and the features have counted connections."""
 READY_TIME: Final = 120.0
@@ -82,25 +80,6 @@ class _Silence:
         return self.incident.cause or (Cause.PAUSE if explains_half else Cause.CUT_OFF if cut_off else "")
 
 
-@dataclass(slots=True)
-class _Outage:
-    """A time in which this speaker has not heard most of the others."""
-
-    begin: float
-    is_begin_unknown: bool
-    peers: AbstractSet[str]
-    """The nodes that were alive until then."""
-    end: float = inf
-    was_cut_off: bool = False
-    """True if the roll call has confirmed it."""
-    lost: set[str] = field(default_factory=set)
-    """The nodes that it has not heard."""
-    shared: dict[str, float] = field(default_factory=dict)
-    """The nodes that say that they were cut off since then, too, with the seconds."""
-    paused: set[str] = field(default_factory=set)
-    """These prove no outage, because their own pause explains that they were not heard."""
-
-
 class Silences:
     """Follows the nodes that are silent, or have just returned."""
 
@@ -111,7 +90,7 @@ class Silences:
         self._counted: dict[str, MemberStatus] = {}
         """The same, and the last status of each silent node that gossip has forgotten."""
         self._absences: AbstractSet[Absence] = frozenset()
-        self._outage: _Outage | None = None
+        self._outage: Outage | None = None
         self._blind = -inf, inf
         """When this speaker's last pause began and ended.  The time before it has joined counts as one."""
         self.rank = 0
@@ -172,21 +151,15 @@ class Silences:
 
     def _note_interruption(self, name: str, interruption: _Interruption, now: float) -> None:
         """Relate it to the node's silence and to this speaker's outage.  It has ended by now."""
-        latest_begin, outage = now - interruption.seconds, self._outage
+        latest_begin = now - interruption.seconds
         cause, silence = interruption.cause, self._silences.get(name)
         has_missed_me = cause == Cause.CUT_OFF and now < self._blind[1] + MAX_DETECTION_TIME
         if silence and latest_begin < silence.back_at and not has_missed_me:
             silence.interruptions[cause] = max(silence.interruptions.get(cause, 0.0), interruption.seconds)
-        if cause == Cause.PAUSE:
-            if name == self._me:
-                self._note_own_pause(latest_begin, now)
-            if outage is not None and latest_begin < outage.end:
-                outage.paused.add(name)
-        elif outage is not None and name in outage.peers and name not in outage.shared:
-            lateness = latest_begin - outage.begin
-            if lateness <= SETTLE_TIME and latest_begin < outage.end:
-                outage.is_begin_unknown |= lateness > ROLL_CALL_TIME  # this node was cut off first
-                outage.shared[name] = interruption.seconds
+        if cause == Cause.PAUSE and name == self._me:
+            self._note_own_pause(latest_begin, now)
+        if self._outage is not None:
+            self._outage.note_interruption(name, cause, interruption.seconds, now)
 
     def _note_own_pause(self, latest_begin: float, now: float) -> None:
         self._blind = latest_begin - HEARTBEAT, now
@@ -264,13 +237,13 @@ class Silences:
         if now < outage.end + 1:
             self._blur_times(outage.begin, now)
 
-    def _begin_outage(self, young: Iterable[_Silence], now: float) -> _Outage:
+    def _begin_outage(self, young: Iterable[_Silence], now: float) -> Outage:
         """Date an outage by the median of the new silences, because some may be faults of single nodes."""
         lost = {each.incident.subject: each.incident for each in young if each.back_at == inf}
         begins = sorted((each.begin, each.is_begin_unknown) for each in lost.values())
         median = begins[len(begins) // 2] if begins else (now - ROLL_CALL_TIME, True)
         living = self._members.keys() - (self.silent_nodes - lost.keys())
-        return _Outage(*median, living)
+        return Outage(*median, living)
 
     def add_services(self, node: str, services: Iterable[str], *, have_moved: bool = False) -> None:
         if silence := self._silences.get(node):
@@ -342,16 +315,11 @@ class Silences:
         elif now >= silence.unready_at + READY_TIME:
             self._follow(silence, NodeState.UNWATCHED, now)
 
-    def _judge_outage(self, outage: _Outage, now: float) -> None:
+    def _judge_outage(self, outage: Outage, now: float) -> None:
         """Report the outage once most nodes say that they have had it, too.  A late port delays that."""
-        shortest = outage.shared.get(self._me, inf) - ROLL_CALL_TIME  # else this node's own fault has lasted
-        as_long = {name for name, seconds in outage.shared.items() if seconds >= shortest}
-        nodes = dict.fromkeys(sorted(as_long - outage.paused), outage.end)
-        is_shared = self._me in nodes and 2 * len(nodes) > len(outage.peers) and nodes.keys() & outage.lost
-        if is_shared:
-            incident = Incident(kind=Kind.NETWORK, begin=outage.begin, end=outage.end, nodes=nodes)
-            self._report(replace(incident, is_begin_unknown=outage.is_begin_unknown))
-        if is_shared or outage.peers.isdisjoint(self._silences) or now >= outage.end + 4 * SHORT_TIME:
+        if incident := outage.make_incident(self._me):
+            self._report(incident)
+        if incident or outage.peers.isdisjoint(self._silences) or now >= outage.end + 4 * SHORT_TIME:
             self._outage = None
 
     def _finish(self, silence: _Silence) -> None:
