@@ -98,7 +98,7 @@ class Backups:
         for absence in self._absences.values():
             if absence != before.get(absence.id):
                 messages += self._handle_absence(absence)
-        self._jobs = {key: job for key, job in self._jobs.items() if self._is_needed(job)}
+        self._end_jobs()
         was_connected, self._is_connected = self._is_connected, own_side is OwnSide.CONNECTED
         if self._is_connected and not was_connected:
             for job in self._jobs.values():
@@ -124,6 +124,14 @@ class Backups:
         has_returned = absence.state in _WITH_SPEAKER and job.absence.state not in _WITH_SPEAKER
         job.absence = absence
         return [(absence.node, Request(self._me, has_prompted=bool(job.counted)))] if has_returned else []
+
+    def _end_jobs(self) -> None:
+        """Keep the list of a node that had only paused, because it may die before it has sent a new one."""
+        for key, job in list(self._jobs.items()):
+            if not self._is_needed(job):
+                del self._jobs[key]
+                if job.clients and job.absence.node not in self._copies:
+                    put_as_newest(self._copies, job.absence.node, job.clients, MAX_NODES)
 
     def _is_needed(self, job: _Job) -> bool:
         """Return False if the node had only paused, or if it is back and its clients have had all prompts."""
