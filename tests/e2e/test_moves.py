@@ -93,8 +93,8 @@ async def test_without_persistence_a_vip_moves_when_it_is_idle_or_to_its_pod_at_
             await trio.sleep(2 * REVIEW_INTERVAL)  # the owner checks whether the VIP is idle, and it is not
             assert (web.find_owner(), find_server(connection)) == (web.first, server)
             web.cluster.speaker(web.first).send(signal.SIGTERM)
-            await until(lambda: web.find_owner() not in ("", web.first))
-            assert web.find_owner() == web.third  # its pod's node, and not the election's `second`
+            successor = await until(web.find_owner, lambda owner: owner not in ("", web.first))
+            assert successor == web.third  # its pod's node, and not the election's `second`
 
         web.set_pods(web.second)
         web.cordon(web.third)  # the connection is closed now, so the VIP is idle
