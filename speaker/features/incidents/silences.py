@@ -219,8 +219,8 @@ class Silences:
     def _follow_own_network(self, side: OwnSide, *, has_lost_nodes: bool, now: float) -> None:
         # An outage can be too short for the roll call to notice it.
         heard = ((each.reachable or each.away) and not each.in_hiccup for each in self._members.values())
-        is_alone = has_lost_nodes and len(self._members) > 2 and sum(heard) < 2
-        is_blind, outage = side is OwnSide.CUT_OFF or is_alone, self._outage
+        is_minority = has_lost_nodes and 2 * sum(heard) < len(self._members)
+        is_blind, outage = side is OwnSide.CUT_OFF or is_minority, self._outage
         young = [each for each in self._silences.values() if now < each.noticed_at + SETTLE_TIME]
         is_confirmed = outage is not None and self._me in outage.shared
         if is_blind and (outage is None or outage.end < now - (0 if is_confirmed else ROLL_CALL_TIME)):

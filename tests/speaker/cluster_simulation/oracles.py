@@ -98,6 +98,7 @@ def no_working_node_is_silent(world: World) -> Iterator[str]:
                 for event in world.story.events
                 if event.at <= world.now
             )
+            last_fault = max(last_fault, plane.machine.speaker_started_at)  # the witness's clock starts then
             ready_since = world.kubernetes.ready_since.get(name, world.now)
             if (
                 world.now

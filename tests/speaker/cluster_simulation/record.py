@@ -26,7 +26,7 @@ from crier.kube.model.incidents import (
     encode,
 )
 from crier.policy.incidents import plan_storage
-from tests.speaker.cluster_simulation.network import Span
+from tests.speaker.cluster_simulation.network import SHORTEST_OUTAGE, Span
 from tests.speaker.cluster_simulation.world import World
 
 SLACK: Final = 1.1
@@ -210,7 +210,9 @@ class RecordKeeper:
                     [evidence], entry.subject, entry.begin - RETURN_TIME, entry.end
                 ):
                     return f"the node was not {evidence}"
-                return _check_times(entry, entry.end, truth.find(_FAULTS, entry.subject, RETURN_TIME))
+                # The manual says that each side of so short a split can record the other.
+                faults = (*_FAULTS, "cut") if entry.end - entry.begin < SHORTEST_OUTAGE else _FAULTS
+                return _check_times(entry, entry.end, truth.find(faults, entry.subject, RETURN_TIME))
             case Kind.NETWORK:
                 if not all(truth.held(["cut"], name, entry.begin, entry.end) for name in entry.nodes):
                     return "not all of these nodes were cut off"

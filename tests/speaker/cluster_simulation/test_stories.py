@@ -119,6 +119,7 @@ STORIES = {
     "a node wakes up and hears nothing": draw_story(116634),
     "a node returns and dies while the controller is down": draw_story(117358),
     "a node dies just after a pause that was longer than the wait": draw_story(119790),
+    "two of five nodes are split off for a second": draw_story(140452),
     "all nodes are off": Story(Site(), (Event(8, Kind.POWER_OFF, 61, (0, 1, 2), delay=5),)),
 }
 
