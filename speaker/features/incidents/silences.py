@@ -137,17 +137,20 @@ class Silences:
                 begun.append(name)
             elif silence is not None and not silence.is_over:
                 self._follow(silence, absence.state, now)
-        for name, member in self._members.items():
-            for interruption in _list_interruptions(self._counted.get(name, member), member):
-                self._note_interruption(name, interruption, now)
-        self._counted = {name: self._counted[name] for name in self._counted.keys() & self._silences}
-        self._counted |= self._members
+        self._note_new_interruptions(now)
         if self._blind[1] == inf:  # the peers may still list a node as alive that has failed before
             self._blind = max(now - SHORT_TIME, 0.0), now if members.joined else inf
         if now < self._blind[1] + MAX_DETECTION_TIME:
             self._blur_times(self._blind[0], now)
         self._follow_own_network(members.own_side, has_lost_nodes=bool(begun), now=now)
         return begun
+
+    def _note_new_interruptions(self, now: float) -> None:
+        for name, member in self._members.items():
+            for interruption in _list_interruptions(self._counted.get(name, member), member):
+                self._note_interruption(name, interruption, now)
+        self._counted = {name: self._counted[name] for name in self._counted.keys() & self._silences}
+        self._counted |= self._members
 
     def _note_interruption(self, name: str, interruption: _Interruption, now: float) -> None:
         """Relate it to the node's silence and to this speaker's outage.  It has ended by now."""
@@ -348,7 +351,9 @@ def _is_back(member: MemberStatus | None) -> bool:
 def _list_interruptions(before: MemberStatus, after: MemberStatus) -> Iterator[_Interruption]:
     """Yield a speaker's interruptions between two of its statuses; none if another speaker has started."""
     old, new = before.interruptions, after.interruptions
-    if before.start_id == after.start_id and new.pauses != old.pauses:
+    if before.start_id != after.start_id:
+        return
+    if new.pauses != old.pauses:
         yield _Interruption(new.pause_ms / 1000, Cause.PAUSE)
-    if before.start_id == after.start_id and new.outages != old.outages:
+    if new.outages != old.outages:
         yield _Interruption(new.outage_ms / 1000, Cause.CUT_OFF)
