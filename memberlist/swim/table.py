@@ -94,6 +94,8 @@ class MemberTable:
         self._probe_order: list[str] = []
         self._next_probe = 0
         self._suspicions: dict[str, Suspicion] = {}
+        self._next_deadline: float | None = None
+        """Caches `next_deadline`, which each packet needs.  When a LAN fails, all members are suspects."""
         self._first_incarnation = 1
         self.leaving = False
         """True after this member has announced that it leaves."""
@@ -177,7 +179,7 @@ class MemberTable:
             # Another address claims the name of a member that may still be alive.
             if not self.may_move(member, now):
                 return _conflict(member, message, now)
-        self._suspicions.pop(member.name, None)
+        self._end_suspicion(member.name)
         return self._replace(member, message, now)
 
     def _handle_alive_about_self(self, message: Alive, now: float) -> list[MembershipEffect]:
@@ -246,13 +248,17 @@ class MemberTable:
             return self._find_unrefutable(message)
         # Each further accuser shortens the suspect's time, up to a limit.  Pass on only those that count.
         if (suspicion := self._suspicions.get(member.name)) is not None:
-            return [Broadcast(message.node, message)] if suspicion.confirm(message.sender, now) else []
+            if not suspicion.confirm(message.sender, now):
+                return []
+            self._next_deadline = None
+            return [Broadcast(message.node, message)]
         if member.state is not State.ALIVE:
             return []
         if member is self.me:
             return [] if self.leaving else self._refute(message.incarnation)
         member.incarnation, member.state, member.changed_at = message.incarnation, State.SUSPECT, now
         self._suspicions[member.name] = self._new_suspicion(message.sender, now)
+        self._next_deadline = None
         return [Broadcast(message.node, message), Suspected(member.node(), message.sender)]
 
     def dead(self, message: Dead, now: float) -> list[MembershipEffect]:
@@ -263,7 +269,7 @@ class MemberTable:
         member = self.members.get(message.node)
         if member is None or not is_current(message, member):
             return self._find_unrefutable(message)
-        self._suspicions.pop(member.name, None)
+        self._end_suspicion(member.name)
         if member.is_dead_or_left:
             return []
         if member is self.me and not self.leaving:
@@ -305,12 +311,16 @@ class MemberTable:
     # -------------------------------------------------------------------------------------- suspicions
 
     def next_deadline(self) -> float:
-        if not self._suspicions:  # the usual case, after every packet
-            return NEVER
-        return min(suspicion.next_deadline() for suspicion in self._suspicions.values())
+        if self._next_deadline is None:
+            deadlines = (suspicion.next_deadline() for suspicion in self._suspicions.values())
+            self._next_deadline = min(deadlines, default=NEVER)
+        return self._next_deadline
 
     def tick(self, now: float) -> list[MembershipEffect]:
         """Declare suspects dead whose time to refute is over, and notify those that have little time left."""
+        if now < self.next_deadline():
+            return []
+        self._next_deadline = None
         effects: list[MembershipEffect] = []
         for name, suspicion in tuple(self._suspicions.items()):
             if suspicion.next_deadline() > now:
@@ -326,6 +336,11 @@ class MemberTable:
         """Give all suspects more time, because this process could not read refutations for `seconds`."""
         for suspicion in self._suspicions.values():
             suspicion.delay(seconds)
+        self._next_deadline = None
+
+    def _end_suspicion(self, name: str) -> None:
+        if self._suspicions.pop(name, None) is not None:
+            self._next_deadline = None
 
     def _new_suspicion(self, sender: str, now: float) -> Suspicion:
         config, count = self._config, len(self.members)

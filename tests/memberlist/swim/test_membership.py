@@ -24,6 +24,7 @@ from hypothesis import strategies as st
 from memberlist.config import Config
 from memberlist.events import Conflict, Died, Joined, Left, MemberEvent, Refuted, Suspected, Updated
 from memberlist.swim.incarnation_reset import IncarnationReset, detour_port
+from memberlist.swim.suspicion import Suspicion
 from memberlist.swim.table import (
     MAX_ACCUSED_INCARNATION,
     MAX_STEP,
@@ -589,3 +590,14 @@ def test_a_member_may_not_move_out_of_the_allowed_networks() -> None:
     table = table_with_x(cidrs_allowed=(ipaddress.ip_network("10.0.0.0/24"),))
     table.dead(Dead(1, "x", "x"), 0.0)
     assert table.alive(alive(2, addr=bytes((192, 0, 2, 1))), 0.0) == []
+
+
+def test_a_repeated_accusation_does_not_visit_all_suspects(monkeypatch):
+    table = start_table()
+    add_members(table, 50)
+    for number in range(50):
+        table.suspect(Suspect(1, f"n{number}", "n0"), 1.0)
+    deadline = table.next_deadline()
+    monkeypatch.setattr(Suspicion, "next_deadline", lambda _: pytest.fail("visited"))
+    assert table.suspect(Suspect(1, "n7", "n0"), 2.0) == []
+    assert (table.next_deadline(), table.tick(2.0)) == (deadline, [])
