@@ -284,10 +284,10 @@ def check_the_vips_match_the_decisions(world: ClusterView) -> None:
     assert addresses == sorted(addresses), "the entries of one address may be sorted by age"
 
 
-def view_with_subnet_on(names: str) -> ClusterView:
-    world = view(
-        [service("web", IPS[0])], [slice_of("web", endpoint())], map(node, NAMES), configuration(ad_object())
-    )
+def view_with_subnet_on(names: str, *, local_pod_on: str = "") -> ClusterView:
+    web = service("web", IPS[0], local=bool(local_pod_on))
+    pods = slice_of("web", endpoint(local_pod_on) if local_pod_on else endpoint())
+    world = view([web], [pods], map(node, NAMES), configuration(ad_object()))
     return replace(
         world, subnets={name: (SUBNETS["10.20.30.0/24"],) if name in names else () for name in NAMES}
     )
@@ -349,13 +349,15 @@ def test_the_random_clusters_cover_all_decisions() -> None:
 def check_the_compact_form_has_the_same_candidates_as_the_full_one(world: ClusterView) -> None:
     made = plan(world, "a", ServiceOptions())
     found = [each for each in map(made.find_candidates, made.grouped.vips) if each]  # `vips` omits empty ones
-    for candidates, vip in zip(found, made.vips, strict=True):
+    inside = [vip for vip in made.vips if not is_fallback(made, vip)]  # a last resort is no candidate
+    for candidates, vip in zip(found, inside, strict=True):
         assert (tuple(candidates), candidates[0]) == (vip.candidates, vip.candidates[0])
         assert {node for node in world.nodes if node in candidates} == {*vip.candidates}
 
 
 @example(view_with_subnet_on("a"))
 @example(view_with_subnet_on("ab"))
+@example(view_with_subnet_on("a", local_pod_on="d"))
 @settings(max_examples=200)
 @given(views())
 def test_the_invariants_of_a_plan_hold(world: ClusterView) -> None:
