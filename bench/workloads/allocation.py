@@ -18,7 +18,7 @@ POOL: Final = f"pool-{POOLS}"
 FIRST: Final = IPv4Address("10.250.0.1")
 CREATE: Final = "controller: create all Services"
 SHRINK: Final = "controller: shrink a full pool to half"
-DELETE: Final = "controller: delete all Services while half of them wait"
+DELETE: Final = "controller: delete the others, so the waiting half gets addresses"
 DECIDE: Final = "allocator alone: shrink a full pool to half"
 
 
@@ -38,8 +38,10 @@ def _measure(count: int, source: Path, stage: Stage) -> dict[str, Cost]:
         api.merge(pool_path, {"spec": make_spec(count // 2)})
 
     def delete() -> None:
-        for number in range(count):
-            api.delete(SERVICES.path(name_namespace(number), f"s{number}"))
+        # Only those with an address.  Deleting the waiting ones would race with their allocation.
+        for each in daemons.list_items(stage, SERVICES, None):
+            if each["status"]["loadBalancer"].get("ingress"):
+                api.delete(SERVICES.path(each["metadata"]["namespace"], each["metadata"]["name"]))
 
     def has_assigned(wanted: int) -> bool:
         if api.request("GET", pool_path).get("status", {}).get("assignedIPv4") != wanted:
@@ -53,7 +55,8 @@ def _measure(count: int, source: Path, stage: Stage) -> dict[str, Cost]:
     controller = daemons.start_controller(stage, source)
     daemons.wait_for_controller(controller)
     costs = {}
-    for name, work, assigned in ((CREATE, create, count), (SHRINK, shrink, count // 2), (DELETE, delete, 0)):
+    steps = (CREATE, create, count), (SHRINK, shrink, count // 2), (DELETE, delete, count // 2)
+    for name, work, assigned in steps:
         before = controller.reset_peak()
         work()
         daemons.wait_until(partial(has_assigned, assigned), [controller], name)
