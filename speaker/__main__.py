@@ -50,6 +50,7 @@ SHARED_MODULES: Final = (
     "crier.ops.system_calls",
     "crier.ops.text",
     "speaker.excluded_interfaces",
+    "speaker.installation",
     "speaker.ipc.availability",
     "speaker.ipc.candidates",
     "speaker.ipc.frames",

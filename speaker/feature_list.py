@@ -13,7 +13,6 @@ from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crier.ops.containment import import_optional
-from speaker.installation import Installation
 from speaker.settings import Settings
 
 if TYPE_CHECKING:
@@ -36,6 +35,8 @@ class Situation(NamedTuple):
     """True if this speaker's gossip metadata has a MED for its BGP routes, from an earlier control plane."""
     has_node_entries: bool = False
     """True if an entry of a pool is exactly the own address of some node."""
+    has_routing_rules: bool = False
+    """True if an earlier speaker has left routing rules for a pool's gateways."""
 
 
 class FeatureEntry(NamedTuple):
@@ -61,9 +62,7 @@ def _has_gateways(situation: Situation) -> bool:
 
     With the annotation `crier.dev/gateways`, replies from the pool's VIPs leave through the router it names.
     """
-    if any(pool.gateways for pool in situation.pools):
-        return True
-    return Installation.of(situation.settings).return_path_file.exists()
+    return situation.has_routing_rules or any(pool.gateways for pool in situation.pools)
 
 
 def _has_egress_leftovers(situation: Situation) -> bool:

@@ -359,13 +359,16 @@ class ControlPlane:
                     self._plan_due.set()
                 self._publish_node_facts()
                 self.features.notify(lambda feature: feature.handle_interfaces())
-            case VipChanges(generation=None):
-                # No VIP or owner has changed, only counters or the results of ARP requests for VIPs.  Such a
-                # result may confirm that another node has a VIP as its own address.
-                self.reporter.node_lease.wake()
             case VipStatuses() | VipChanges():
-                self.reporter.handle_owners()
-                self.features.notify(lambda feature: feature.handle_vip_statuses())
+                self._handle_vips(message)
+
+    def _handle_vips(self, report: VipStatuses | VipChanges) -> None:
+        # The result of an ARP request may confirm that another node has a VIP as its own address.
+        if any(vip.anomaly for vip in report.vips):
+            self._publish_node_facts()
+        if report.generation is not None:  # otherwise, only counters or such results have changed
+            self.reporter.handle_owners()
+            self.features.notify(lambda feature: feature.handle_vip_statuses())
 
     def _store_state(self, message: _StateReport) -> None:
         """Store a report, log a changed connectivity, and plan again if the kind of election has changed.

@@ -28,6 +28,7 @@ from crier.ops.pacing import Wakeup
 from speaker import feature_list
 from speaker.controlplane.feature import Context, Feature, NodeWeights, keep_pools
 from speaker.feature_list import FeatureEntry, Situation
+from speaker.installation import Installation
 
 
 class _Runner(FeatureRunner[Feature]):
@@ -93,6 +94,7 @@ class FeatureSet:
         self._unstarted: list[_Runner] = []
         self._start_due = Wakeup()
         self._adjusted_last_view: list[Feature] = []
+        self._has_routing_rules = Installation.of(context.settings).return_path_file.exists()
         self.load_configured()
 
     def __iter__(self) -> Iterator[Feature]:
@@ -110,6 +112,7 @@ class FeatureSet:
             cluster.own_lease,
             has_published_med=context.dataplane.own_med_bid.med != 0,
             has_node_entries=view is not None and pools_offer_node_addresses(view),
+            has_routing_rules=self._has_routing_rules,
         )
         for entry in feature_list.FEATURES:
             if entry not in self._runners and entry.is_configured(situation):

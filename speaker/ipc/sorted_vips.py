@@ -13,8 +13,7 @@ from operator import attrgetter
 from typing import Final, Protocol
 
 MAX_CHANGES: Final = 512
-MIN_UNCHANGED: Final = 100
-"""A message lists only the changed VIPs if these are at most `MAX_CHANGES`, and this many others exist."""
+"""A message lists only the changed VIPs if these are at most so many."""
 _BLOCK_SIZE: Final = 64
 """Number of entries that one comparison of tuples skips."""
 _ADDRESS: Final = attrgetter("address")
@@ -25,11 +24,6 @@ class HasAddress(Protocol):
 
     @property
     def address(self) -> str: ...
-
-
-def is_worth_sending_changes(changed: int, total: int) -> bool:
-    """Return whether to send only the changed VIPs.  Otherwise the complete list is cheap enough."""
-    return changed <= MAX_CHANGES and total - changed >= MIN_UNCHANGED
 
 
 def find_entries[Entry: HasAddress](entries: tuple[Entry, ...], address: str) -> tuple[Entry, ...]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from speaker.ipc.messages import DesiredState, DesiredStateChanges
-from speaker.ipc.sorted_vips import find_changed_addresses, find_entries, is_worth_sending_changes
+from speaker.ipc.sorted_vips import MAX_CHANGES, find_changed_addresses, find_entries
 
 
 def shorten_to_changes(
@@ -22,8 +22,7 @@ def shorten_to_changes(
         return after
     vips = after.grouped.vips
     changed = sorted(find_changed_addresses(before.grouped.vips, vips))
-    # Send everything if many VIPs have changed, or if the list is short anyway.
-    if not is_worth_sending_changes(len(changed), len(vips)):
+    if len(changed) > MAX_CHANGES:
         return after
     # An address may have several entries.  A changed address without any is removed by the data plane.
     entries = tuple(entry for address in changed for entry in find_entries(vips, address))

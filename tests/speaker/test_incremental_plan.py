@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from itertools import islice
 from unittest.mock import Mock
 
 import msgspec
@@ -203,6 +204,17 @@ async def test_the_incremental_result_is_that_of_a_fresh_start(seed, autojump_cl
         for _ in range(cluster.rng.randint(1, 4)):
             cluster.change_one()
     assert (DesiredStateChanges, VipChanges) in speaker.message_types
+
+
+async def test_a_small_cluster_also_sends_only_its_changes(autojump_clock, monkeypatch):
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_here)
+    cluster, speaker = RandomCluster(0), Speaker()
+    for count in (20, 21):
+        whole = cluster.next_view()
+        await speaker.handle(
+            replace(whole, services=dict(islice(whole.services.items(), count)), changes=None)
+        )
+    assert speaker.message_types[-1] == (DesiredStateChanges, VipChanges)
 
 
 async def run_here(function, *arguments):

@@ -57,7 +57,7 @@ from speaker.ipc.messages import (
     VipStatus,
     encode_vip_status,
 )
-from speaker.ipc.sorted_vips import is_worth_sending_changes
+from speaker.ipc.sorted_vips import MAX_CHANGES
 
 HEALTH_INTERVAL: Final = 2.0
 COUNTERS_EVERY: Final = 3
@@ -321,10 +321,9 @@ class StatusReports:
         )
 
     async def _vips(self) -> VipChanges | EncodedVipStatuses:
-        """Return the VIPs whose state may have changed; all VIPs if many have, or if the list is short."""
+        """Return the VIPs whose state may have changed; all VIPs if many have."""
         changed = self._ownership.unreported_vips
-        total = len(self._ownership.addresses())
-        if self._needs_all_vips or not is_worth_sending_changes(len(changed), total):
+        if self._needs_all_vips or len(changed) > MAX_CHANGES:
             return await self._all_vips()
         changes = self._vip_report.make_changes(changed, self._own.generation)
         self._ownership.unreported_vips.clear()
