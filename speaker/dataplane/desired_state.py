@@ -11,7 +11,6 @@ again, unless a node has changed.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final, NamedTuple, TypeAlias
 
@@ -69,18 +68,17 @@ class _VipKind(NamedTuple):
         return cls(len(address), vip.network_id, vip.subnets, node in vip.candidates)
 
 
-@dataclass(slots=True)
-class DecodedState:
+class DecodedState(msgspec.Struct):
     """The desired state after decoding, with the indexes that the data plane needs."""
 
-    entries: CopyOnWriteDict[str, tuple[Vip, ...]] = field(default_factory=CopyOnWriteDict)
+    entries: CopyOnWriteDict[str, tuple[Vip, ...]] = msgspec.field(default_factory=CopyOnWriteDict)
     """The `Vip` entries of the desired state, by address.  An address has several if Services share it but
     differ in candidates, or if it has a fallback."""
-    vip_text_by_bytes: CopyOnWriteDict[bytes, str] = field(default_factory=CopyOnWriteDict)
+    vip_text_by_bytes: CopyOnWriteDict[bytes, str] = msgspec.field(default_factory=CopyOnWriteDict)
     """The text of each address, by its bytes."""
-    kinds: dict[_VipKind, tuple[int, Vip]] = field(default_factory=dict)
+    kinds: dict[_VipKind, tuple[int, Vip]] = msgspec.field(default_factory=dict)
     """For each kind of VIP, the number of entries and an example."""
-    block_sizes: CopyOnWriteDict[tuple[int, int], int] = field(default_factory=CopyOnWriteDict)
+    block_sizes: CopyOnWriteDict[tuple[int, int], int] = msgspec.field(default_factory=CopyOnWriteDict)
     """The number of entries in each *block*, a small, aligned range of addresses for the packet filter.  The
     key is the address length in bytes, and the block's number."""
     generation: int = 0

@@ -67,8 +67,7 @@ class Endpoint(msgspec.Struct, frozen=True, gc=False):
     terminating: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class EndpointPort:
+class EndpointPort(msgspec.Struct, frozen=True):
     """A port of all endpoints in a slice."""
 
     name: str
@@ -207,8 +206,7 @@ def _is_ready(entry: _EndpointWire) -> bool:
     return entry.conditions is None or entry.conditions.ready is not False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EndpointNodes:
+class EndpointNodes(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes of the endpoints in an EndpointSlice, in little memory.
 
     Users can create EndpointSlices with 1,000 endpoints on nodes that do not exist, with names of 253

@@ -7,11 +7,11 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import trio
+from msgspec import Struct
 
 from crier.ops import logs
 from crier.ops.clock import unix_time
@@ -49,8 +49,7 @@ class BadTls(ValueError):
     """A TLS setting is invalid. The text names the flag."""
 
 
-@dataclass(frozen=True, slots=True)
-class Tls:
+class Tls(Struct, frozen=True):
     """The TLS settings of a server."""
 
     min_version: str = ""

@@ -13,10 +13,11 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 import trio
+from msgspec import Struct
 
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.addresses import Address
@@ -46,8 +47,7 @@ class OtherNodes(NamedTuple):
     """True while routers may have a dead node's routes, which lose only by their MED."""
 
 
-@dataclass(frozen=True, slots=True)
-class Alternatives:
+class Alternatives(Struct, frozen=True):
     """The other nodes that may announce routes."""
 
     staying: Substitutes = NO_SUBSTITUTES

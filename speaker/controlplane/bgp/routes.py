@@ -15,9 +15,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import Path, fits_into_message, graceful_shutdown_path
@@ -48,8 +48,7 @@ from speaker.controlplane.bgp.service_routes import (
 from speaker.controlplane.bgp.substitutes import NO_SUBSTITUTES, Substitutes
 
 
-@dataclass(frozen=True, slots=True)
-class Routes:
+class Routes(Struct, frozen=True):
     """The routes that this node announces, for all peers and Services."""
 
     by_peer: Mapping[str, Mapping[Prefix, Path]] = field(default_factory=dict)

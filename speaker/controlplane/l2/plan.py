@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import msgspec
@@ -81,12 +80,11 @@ class ServiceChange(NamedTuple):
     after: PlannedService | None
 
 
-@dataclass(frozen=True, eq=False)
-class L2Plan:
+class L2Plan(msgspec.Struct, frozen=True, eq=False):
     """The VIPs for the data plane, and the decisions behind them."""
 
-    grouped: GroupedVips = field(default_factory=GroupedVips)
-    services: CopyOnWriteDict[str, PlannedService] = field(default_factory=CopyOnWriteDict)
+    grouped: GroupedVips = msgspec.field(default_factory=GroupedVips)
+    services: CopyOnWriteDict[str, PlannedService] = msgspec.field(default_factory=CopyOnWriteDict)
     """The Services, by `namespace/name`.  Omits Services of another loadBalancerClass.  It is the same
     object as in the plan before if only nodes have changed."""
     selections: tuple[NodeSelection, ...] = ()

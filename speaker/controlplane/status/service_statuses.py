@@ -15,7 +15,6 @@ the whole name.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Mapping
-from dataclasses import dataclass
 from typing import Any, Final
 
 from msgspec import Struct
@@ -44,8 +43,7 @@ class PodReference(Struct, frozen=True):
         return {"apiVersion": "v1", "kind": "Pod", "name": self.name, "uid": self.uid}
 
 
-@dataclass(frozen=True, slots=True)
-class StatusKind[S: (ServiceL2Status, ServiceBgpStatus)]:
+class StatusKind[S: (ServiceL2Status, ServiceBgpStatus)](Struct, frozen=True):
     """The differences between ServiceL2Status and ServiceBGPStatus."""
 
     resource: Resource
@@ -83,22 +81,19 @@ class Create(Struct, frozen=True):
     """Create an object for the Service."""
 
 
-@dataclass(frozen=True, slots=True)
-class Update[S: (ServiceL2Status, ServiceBgpStatus)]:
+class Update[S: (ServiceL2Status, ServiceBgpStatus)](Struct, frozen=True):
     """Write the status and the owner reference of this object."""
 
     object: S
 
 
-@dataclass(frozen=True, slots=True)
-class Delete[S: (ServiceL2Status, ServiceBgpStatus)]:
+class Delete[S: (ServiceL2Status, ServiceBgpStatus)](Struct, frozen=True):
     """Delete this object."""
 
     object: S
 
 
-@dataclass(frozen=True, slots=True)
-class MarkTemporary:
+class MarkTemporary(Struct, frozen=True):
     """Add or remove the annotation which says that this object's node would hand the VIPs back."""
 
     object: ServiceL2Status

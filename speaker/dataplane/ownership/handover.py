@@ -15,8 +15,9 @@ stopped within `RETURN_TIMEOUT` anyway.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 HANDOVER_TIMEOUT: Final = 1.0
 """Longest time in seconds until the successor confirms, if the handover has a timeout."""
@@ -45,8 +46,7 @@ MIN_QUERY_INTERVAL: Final = 0.02
 """Shortest time in seconds between two ownership queries about a VIP, even if many frames arrive."""
 
 
-@dataclass(slots=True)
-class PendingQueries:
+class PendingQueries(Struct):
     """The ownership queries about one VIP that wait for the successor's record."""
 
     until: float

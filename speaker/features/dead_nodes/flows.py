@@ -11,9 +11,10 @@ import socket
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
+
+from msgspec import Struct, field
 
 from crier.net import conntrack
 from crier.net.conntrack import (
@@ -63,8 +64,7 @@ def _is_one_way(entry: Entry) -> bool:
     return is_udp and port != DNS_PORT and not entry.status & IPS_SEEN_REPLY
 
 
-@dataclass(slots=True)
-class Remainder:
+class Remainder(Struct):
     """What `apply_detours` leaves to its caller."""
 
     prompted: int = 0

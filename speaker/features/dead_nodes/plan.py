@@ -9,11 +9,12 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from enum import Enum
 from ipaddress import ip_address, ip_network
 from math import inf
 from typing import NamedTuple
+
+from msgspec import Struct, field
 
 from crier.election.cluster_state import parse_status_addresses
 from crier.election.sessions import Sessions, find_sessions
@@ -62,8 +63,7 @@ class Detour(NamedTuple):
         return self.sources is None or any(ip_address(source) in each for each in self.sources)
 
 
-@dataclass(slots=True)
-class Plan:
+class Plan(Struct):
     """The detours of all Services."""
 
     detours: dict[Frontend, Detour] = field(default_factory=dict)

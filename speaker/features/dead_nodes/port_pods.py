@@ -15,9 +15,10 @@ from array import array
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
+
+from msgspec import Struct, field
 
 from crier.kube.model.endpoints import EndpointNodes
 from crier.kube.model.pool import PoolIndex
@@ -80,8 +81,7 @@ class PortPods(NamedTuple):
     """Those of them that Kubernetes has dropped, or whose node has rebooted."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Inputs:
+class Inputs(Struct, frozen=True, kw_only=True):
     """All that a plan depends on."""
 
     node: str

@@ -14,10 +14,11 @@ whatever happens to its Node.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from enum import Enum, auto
 from math import inf
 from typing import Final, NamedTuple
+
+from msgspec import Struct
 
 from speaker.ipc.absences import DEAD_STATES, Absence, NodeState
 
@@ -96,8 +97,7 @@ _STAYS_DEAD: Final = {*DEAD_STATES, NodeState.SILENT, NodeState.REPLYING}
 """A running speaker ends a death.  Resets that have waited for a ready pod would else hit a working node."""
 
 
-@dataclass(slots=True)
-class _GoneNode:
+class _GoneNode(Struct):
     state: NodeState = NodeState.RETURNED
     is_reported: bool = True
     """False if the data plane has forgotten the node, because its Node is deleted."""

@@ -21,11 +21,11 @@ import struct
 from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Final
 
 import trio
+from msgspec import Struct
 
 from crier.documents.lan_document import LanConnection
 from crier.documents.move_tests import Verdict
@@ -53,8 +53,7 @@ SAMPLED_ENTRIES: Final = 10_000
 """Number of conntrack entries that are searched for clients at a move."""
 
 
-@dataclass(slots=True)
-class _Departure:
+class _Departure(Struct):
     """What this node knows about a Service that has just left it."""
 
     probation_ends: float

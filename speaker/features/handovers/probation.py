@@ -22,9 +22,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection
-from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final, NamedTuple
+
+from msgspec import Struct, field
 
 from crier.documents.move_tests import MAX_TESTED_NODES, Tally
 from crier.kube.model.states import MAX_LISTED
@@ -106,8 +107,7 @@ class RecentOwners:
         return owners
 
 
-@dataclass(slots=True)
-class _Suspicion:
+class _Suspicion(Struct):
     """The evidence about one kind of clients since one of them has failed."""
 
     untested: Tally = field(default_factory=Tally)
@@ -141,8 +141,7 @@ class _Suspicion:
         return [client for client, count in self.failures_by_client.most_common() if count >= enough]
 
 
-@dataclass(slots=True)
-class Probation:
+class Probation(Struct):
     """The evidence about one Service since its move."""
 
     former_owners: tuple[str, ...]

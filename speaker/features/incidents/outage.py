@@ -7,9 +7,10 @@ was cut off, which the others report.
 from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from math import inf
 from typing import Final
+
+from msgspec import Struct, field
 
 from crier.kube.model.incidents import Cause, Incident, Kind
 
@@ -19,8 +20,7 @@ MAX_LATENESS: Final = 5.0
 """Seconds by which another node's outage may seem to have begun later."""
 
 
-@dataclass(slots=True)
-class Outage:
+class Outage(Struct):
     """A time in which this speaker has not heard most of the others."""
 
     begin: float

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from typing import Final
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from crier.kube.model.endpoints import find_usable_endpoints
@@ -42,8 +42,7 @@ def judge_service(
     return Cause.NOT_ANNOUNCED if is_unannounced and not (has_bgp and planned.addresses) else None
 
 
-@dataclass(slots=True)
-class _Group:
+class _Group(Struct):
     incident: Incident
     """Without its Services and its end."""
     ends: dict[str, float] = field(default_factory=dict)

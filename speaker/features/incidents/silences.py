@@ -19,10 +19,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from crier.kube.model.incidents import MAX_WITNESSES, Cause, Connections, Incident, Kind, Takeover, sign
@@ -54,8 +54,7 @@ class _Interruption(NamedTuple):
     cause: Cause
 
 
-@dataclass(slots=True)
-class _Silence:
+class _Silence(Struct):
     incident: Incident
     noticed_at: float
     interruptions: dict[str, float] = field(default_factory=dict)

@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from math import inf
 from typing import Final
+
+from msgspec import Struct, field
 
 from crier.net.prompts import schedule_rounds
 from crier.ops.dicts import put_as_newest
@@ -44,8 +45,7 @@ def _add_clients(known: dict[VipPort, bytes], further: Iterable[tuple[VipPort, b
         known[port] = known.get(port, b"") + clients
 
 
-@dataclass(slots=True)
-class _Job:
+class _Job(Struct):
     """The clients of a node that was silent for too long, or has rebooted."""
 
     absence: Absence

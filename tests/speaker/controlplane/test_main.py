@@ -175,15 +175,17 @@ async def test_the_annotated_node_comes_first_until_a_speaker_of_metallb_joins(c
             assert dataplane.desired_state.vips[0].tiers == (() if metallb else (2,))
 
 
-async def test_after_a_change_of_a_node_the_control_plane_makes_no_lists_of_candidates(cluster):
+async def test_after_a_change_of_a_node_the_control_plane_makes_no_lists_of_candidates(cluster, monkeypatch):
     """With 10,000 VIPs this would take longer than all the rest."""
     async with announcing(cluster) as speaker:
-        plan, before = speaker.program.planner.plan, len(speaker.dataplane.desired_states)
+        monkeypatch.setattr(
+            "speaker.controlplane.l2.plan.list_vips", lambda _: pytest.fail("all lists were made")
+        )
+        before = len(speaker.dataplane.desired_states)
         excluded = {"metadata": {"labels": {EXCLUDE_LABEL: ""}}}
         await cluster.api.patch(resources.NODES, "iris2", excluded)
         await until(lambda: len(speaker.dataplane.desired_states) > before)
         assert speaker.dataplane.desired_state.vips[0].candidates == ("iris1",)
-        assert "vips" not in vars(plan) | vars(speaker.program.planner.plan)  # a cached property
 
 
 async def test_a_speaker_that_reaches_no_majority_reports_it(cluster: Cluster) -> None:

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 import socket
 from contextlib import ExitStack, closing
-from dataclasses import replace
 
 import pytest
+from msgspec.structs import replace
 
 from crier.net.ebpf.hooks import ClassicTc, Direction, Tcx, has_tcx
 from lab.host import netns

@@ -23,7 +23,7 @@ import os
 import re
 import socket
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from copy import replace
 from socket import AF_INET, IPPROTO_UDP, inet_ntoa
 
 import pytest
