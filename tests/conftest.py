@@ -11,6 +11,7 @@ from typing import Final
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.internal.conjecture import providers
+from hypothesis.internal.constants_ast import Constants
 from trio._core import _thread_cache  # trio has no public way to end its idle threads
 
 from lab import cluster
@@ -75,6 +76,7 @@ def pytest_configure(config: pytest.Config) -> None:
         # Hypothesis also draws the constants that it finds in our modules, so any edit would change the
         # examples of all tests.  It has no setting for that; tests/tools/test_suite.py checks it.
         providers.is_local_module_file = lambda _: False
+        providers.constants_from_imports = lambda _: Constants()
 
 
 def _say(config: pytest.Config, line: str) -> None:

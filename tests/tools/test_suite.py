@@ -168,12 +168,11 @@ def test_examples_do_not_depend_on_imported_modules(
     def examples() -> list[int]:
         seen: list[int] = []
 
-        @settings(settings.get_profile("seeded"), max_examples=300)
-        @given(st.integers())
         def collect(number: int) -> None:
             seen.append(number)
 
-        collect()
+        collect.__module__ = "more_constants"  # a seeded property takes those of its own module's imports
+        settings(settings.get_profile("seeded"), max_examples=300)(given(st.integers())(collect))()
         return seen
 
     before = examples()
