@@ -20,7 +20,7 @@ import trio
 from bench.large import objects
 from bench.large.objects import SYSTEM, Stage, name_node
 from bench.workloads.mixed_cluster import SERVICES_PER_NODE, Stored
-from bench.workloads.programs import measure_command
+from bench.workloads.programs import measure_short_command
 from bench.workloads.workload import Cost, Group, in_own_process, measure_call, require
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import Configuration
@@ -83,7 +83,7 @@ def _list_objects(nodes: int) -> Iterator[Stored]:
 
 def measure_history(nodes: int, source: Path) -> dict[str, Cost]:
     def read(stage: Stage) -> dict[str, Cost]:
-        return {HISTORY: measure_command(source, ("crier", "history"), "rack-4-1", stage.start_command)}
+        return {HISTORY: measure_short_command(source, ("crier", "history"), "rack-4-1", stage.start_command)}
 
     return objects.play(nodes, 0, read, server=__name__)
 

@@ -22,17 +22,21 @@ MOST_CPU_SECONDS: Final = 120
 
 
 def measure_command(
-    source: Path,
-    words: Sequence[str],
-    expected: str,
-    start: Starter = subprocess.Popen,
-    *,
-    counts: bool = False,
+    source: Path, words: Sequence[str], expected: str, start: Starter = subprocess.Popen
 ) -> Cost:
-    """Run `crier`, `memberlist` or `bgp_lite` with arguments.  Its output must contain `expected`.
+    """Run `crier`, `memberlist` or `bgp_lite` with arguments.  Its output must contain `expected`."""
+    return _run(source, words, expected, start, counts=False)
 
-    With `counts`, only the number of calls is right, because counting them is slow.
-    """
+
+def measure_short_command(
+    source: Path, words: Sequence[str], expected: str, start: Starter = subprocess.Popen
+) -> Cost:
+    """Return the lowest cost of some runs, because a short one is noisy, and the calls of a further run."""
+    lowest = min(measure_command(source, words, expected, start) for _ in range(REPEATS))
+    return lowest._replace(calls=_run(source, words, expected, start, counts=True).calls)
+
+
+def _run(source: Path, words: Sequence[str], expected: str, start: Starter, *, counts: bool) -> Cost:
     code = f"from {__name__} import run_and_report; run_and_report(counts={counts})"
     command = (*python_in(source, code), *words)
     process = start(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
@@ -40,12 +44,6 @@ def measure_command(
     problem = f"{' '.join(words)} has ended with status {process.returncode}: {output[-500:]}"
     require(process.returncode == 0 and expected in output, problem)
     return Cost(*map(float, output.split()[-3:]))
-
-
-def measure_short_command(source: Path, words: Sequence[str], expected: str) -> Cost:
-    """Return the lowest cost of some runs, because a short one is noisy, and the number of calls."""
-    lowest = min(measure_command(source, words, expected) for _ in range(REPEATS))
-    return lowest._replace(calls=measure_command(source, words, expected, counts=True).calls)
 
 
 def run_and_report(*, counts: bool) -> None:
