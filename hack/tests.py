@@ -31,7 +31,7 @@ from lab.host.privileges import Privileges, find_privileges, restart_in_user_nam
 
 CORES: Final = min(len(os.sched_getaffinity(0)), 4)
 PARTS: Final = {
-    "test": ("-m", "not system and not extended", "--few-examples", f"-n{CORES}"),
+    "test": ("-m", "not system and not extended", "--few-examples", f"-n{CORES + 1}"),  # some tests wait
     "extended": ("-m", "not system and (extended or hypothesis)", f"-n{CORES}"),
     "system": ("-m", "system and not long", f"-n{CORES + 1}"),  # with more, the labs starve each other
     "long": ("-m", "long", "-n0"),

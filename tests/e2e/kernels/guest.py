@@ -17,6 +17,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 from crier.net.ebpf import calls, libbpf
@@ -93,7 +94,9 @@ class Node:
         """Do what the speaker's first process does.  Raises NotLoaded."""
         for number in set(range(64)) - {CAPABILITIES[name] for name in granted}:
             capabilities.drop(number)
-        self.loaded = LoadedProgram(self.name, LanLink(socket.if_nametoindex("veth0"), "veth0", self.mac))
+        link = LanLink(socket.if_nametoindex("veth0"), "veth0", self.mac)
+        # The emulator needs seconds for each copy of the programs, so only one node gets a second one.
+        self.loaded = LoadedProgram(self.name, link, can_overtake=self.name == "a")
         capabilities.drop(capabilities.Capability.PERFMON)
 
     def attach(self, nodes, use_tcx):
@@ -104,25 +107,6 @@ class Node:
     def attract(self):
         """Let the client send the packets for the VIPs to this node."""
         run(*(f"ip route replace {vip} via {via}" for vip, via in zip(VIPS, self.addresses, strict=True)))
-
-
-class Loads:
-    """Stands before `libbpf.load`, and notes the verifier's logs.
-
-    The emulator needs seconds for each load.  So only the first node gets a second copy of its programs.
-    """
-
-    def __init__(self):
-        self.verified = []
-        self._load = libbpf.load
-        self._results = []
-
-    def __call__(self, path, **options):
-        if len(self._results) == 3:
-            last = self._results[-1]
-            return libbpf.Loaded(last.programs, {name: os.dup(fd) for name, fd in last.maps.items()})
-        self._results.append(self._load(path, **options, on_verified=self.verified.append))
-        return self._results[-1]
 
 
 def allow_any_alignment():
@@ -215,7 +199,8 @@ def examine(granted):
         "ip link set lan up; ip address add 10.77.0.1/24 dev lan; ip address add fd77::1/64 dev lan",
     )
     nodes = a, b = Node("a", 2), Node("b", 3)
-    libbpf.load = loads = Loads()
+    verified = []
+    libbpf.load = partial(libbpf.load, on_verified=verified.append)
     if "User Mode Linux" in Path("/proc/cpuinfo").read_text():
         allow_any_alignment()
         wait_for_memory()
@@ -228,9 +213,7 @@ def examine(granted):
         return {"refusal": str(problem)}
     a.call(a.attach, nodes, False)
     b.call(b.attach, nodes, has_tcx())
-    programs = {
-        each.name: {"instructions": each.instructions.hex(), "log": each.log} for each in loads.verified
-    }
+    programs = {each.name: {"instructions": each.instructions.hex(), "log": each.log} for each in verified}
     return {"refusal": "", "programs": programs, "served": move_flows(a, b)}
 
 

@@ -10,8 +10,10 @@ from tests.speaker.cluster_simulation import shrinking
 from tests.speaker.cluster_simulation.runner import Failure, run_story
 from tests.speaker.cluster_simulation.site import Site
 from tests.speaker.cluster_simulation.stories import Event, Kind, Story, draw_story
+from tests.tools.extended import extended
 
 FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
+SEEDS = range(FIRST, FIRST + 400)
 STORIES = {
     "a node dies": Story(Site(), (Event(8, Kind.POWER_OFF, 60, (1,), delay=5),)),
     "a node pauses": Story(Site(), (Event(8, Kind.PAUSE, 3.5, (1,)),)),
@@ -136,7 +138,7 @@ def test_the_promises_hold_if(name):
     assert failure is None, f"\n{STORIES[name]}\n{failure}"
 
 
-@pytest.mark.parametrize("seed", range(FIRST, FIRST + 400))
+@pytest.mark.parametrize("seed", [*SEEDS[:10], *map(extended, SEEDS[10:])])
 def test_the_promises_hold_in_a_random_story(seed):
     check(draw_story(seed))
 

@@ -50,7 +50,8 @@ class Descriptors(NamedTuple):
     maps: dict[str, int]
     copies: list[dict[str, int]]
     """Two copies of the programs.  tcx attaches each program only once, so the speaker needs a second one to
-    get in front of another program without a gap."""
+    get in front of another program without a gap.  A tail call would save its verification, but stop
+    working when the speaker ends."""
 
     def list_all(self) -> list[int]:
         return [fd for named in (self.maps, *self.copies) for fd in named.values()]

@@ -7,6 +7,7 @@ import random
 from pathlib import Path
 
 from crier.documents.port_clients import Port
+from crier.net.ebpf import libbpf
 from speaker.features.persistence import contents
 from speaker.features.persistence.kernel import loader, shares
 from speaker.features.persistence.kernel.flows import FlowTables
@@ -31,12 +32,29 @@ EXTRA_TIME = 3600
 _FILLED = ("connections", "streams", "clients", "recent", "fragments", "unclaimed", "spares", "overflow")
 
 
-class LoadedProgram:
-    """`mac` and `link` belong to the node's only LAN interface."""
+def load_without_second_copy(pin_dir, sizes):
+    """Let both copies be the same program, which halves the time in the kernel's verifier."""
+    real, first = libbpf.load, []
 
-    def __init__(self, name, link, sizes=SMALL, pin_dir=NO_BPFFS):
+    def load(path, **options):
+        if first:
+            return libbpf.Loaded(*({name: os.dup(fd) for name, fd in named.items()} for named in first[0]))
+        first.append(real(path, **options))
+        return first[0]
+
+    libbpf.load = load
+    try:
+        return loader.load(pin_dir, sizes)
+    finally:
+        libbpf.load = real
+
+
+class LoadedProgram:
+    """`mac` and `link` belong to the node's only LAN interface.  `can_overtake` other programs at a hook."""
+
+    def __init__(self, name, link, sizes=SMALL, pin_dir=NO_BPFFS, *, can_overtake=False):
         self.name, self.link, self.mac = name, link, link.mac
-        self.descriptors = loader.load(pin_dir, sizes)
+        self.descriptors = (loader.load if can_overtake else load_without_second_copy)(pin_dir, sizes)
         self.program = PersistenceProgram(self.descriptors)
         self.tables = FlowTables(self.program.maps, pin_dir, sizes.overflow, sizes.streams)
         self.settings = make_settings(name, 5, spreads=False)

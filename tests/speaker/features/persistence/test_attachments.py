@@ -35,7 +35,8 @@ def copies():
     """The programs of three loads: for a speaker, for another one, and to play a network plugin."""
     with ExitStack() as stack:
         made = [
-            stack.enter_context(closing(LoadedProgram("a", LanLink(1, "lo", bytes(6))))) for _ in range(3)
+            stack.enter_context(closing(LoadedProgram("a", LanLink(1, "lo", bytes(6)), can_overtake=True)))
+            for _ in range(3)
         ]
         yield [each.program.copies for each in made]
 

@@ -242,6 +242,6 @@ def test_both_copies_are_whole_programs(monkeypatch):
     """A tail call would stop working when the speaker ends, because the kernel then empties its map."""
     verified = []
     monkeypatch.setattr(libbpf, "load", partial(libbpf.load, on_verified=verified.append))
-    LoadedProgram("a", LINK).close()
+    LoadedProgram("a", LINK, can_overtake=True).close()
     large = [each.name for each in verified if len(each.instructions) > 200]
     assert sorted(large) == ["crier_egress"] * 2 + ["crier_ingress"] * 2
