@@ -21,7 +21,7 @@ from bench.large import objects
 from bench.large.objects import SYSTEM, Stage, name_node
 from bench.workloads import captures, mixed_cluster
 from bench.workloads.mixed_cluster import SERVICES_PER_NODE, Stored
-from bench.workloads.programs import measure_command, measure_short_command, read_memory
+from bench.workloads.programs import count_command_calls, measure_command, measure_short_command, read_memory
 from bench.workloads.workload import Cost, Group, WrongResult, python_in, require
 from crier.kube import resources
 from lab.host.process import read_cpu_seconds
@@ -44,6 +44,8 @@ WITH_CLUSTER: Final = {
     "crier support-bundle": ("support-bundle --output {directory}/bundle.tar.gz", "bundle.tar.gz"),
 }
 """For each row, the arguments and a part of the right output."""
+_calls: Final[dict[tuple[str, int, Path], float]] = {}
+"""The calls of each row, size and checkout.  Further runs need not count them again."""
 
 
 def measure_with_cluster(nodes: int, source: Path) -> dict[str, Cost]:
@@ -60,10 +62,16 @@ def _look_at_cluster(nodes: int, source: Path, stage: Stage) -> dict[str, Cost]:
     _write_manifests(
         stage.directory / "pools.yaml", mixed_cluster.list_configuration(SERVICES_PER_NODE * nodes)
     )
-    rows: dict[str, Callable[[], Cost]] = {}
-    for name, (arguments, expected) in WITH_CLUSTER.items():
+
+    def measure_row(name: str) -> Cost:
+        arguments, expected = WITH_CLUSTER[name]
         words = ("crier", *arguments.format(directory=stage.directory).split(), "--via=node", "--timeout=60")
-        rows[name] = partial(measure_command, source, words, expected, stage.start_command)
+        cost = measure_command(source, words, expected, stage.start_command)
+        if (key := (name, nodes, source)) not in _calls:
+            _calls[key] = count_command_calls(source, words, expected, stage.start_command)
+        return cost._replace(calls=_calls[key])
+
+    rows: dict[str, Callable[[], Cost]] = {name: partial(measure_row, name) for name in WITH_CLUSTER}
     rows[PAGE] = partial(_measure_page, controller, nodes)
     costs = {}
     for name, measure in rows.items():

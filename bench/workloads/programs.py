@@ -31,9 +31,15 @@ def measure_command(
 def measure_short_command(
     source: Path, words: Sequence[str], expected: str, start: Starter = subprocess.Popen
 ) -> Cost:
-    """Return the lowest cost of some runs, because a short one is noisy, and the calls of a further run."""
-    lowest = min(measure_command(source, words, expected, start) for _ in range(REPEATS))
-    return lowest._replace(calls=_run(source, words, expected, start, counts=True).calls)
+    """Return the median cost of some runs, because a short one is noisy, and the number of calls."""
+    # Not the lowest: only the small size fits into a moment in which the machine is fast.
+    costs = sorted(measure_command(source, words, expected, start) for _ in range(REPEATS))
+    return costs[REPEATS // 2]._replace(calls=count_command_calls(source, words, expected, start))
+
+
+def count_command_calls(source: Path, words: Sequence[str], expected: str, start: Starter) -> float:
+    """Return the number of function calls of a command.  Counting makes it twice as slow."""
+    return _run(source, words, expected, start, counts=True).calls
 
 
 def _run(source: Path, words: Sequence[str], expected: str, start: Starter, *, counts: bool) -> Cost:
