@@ -259,7 +259,8 @@ class DataPlaneCore:
         if effects := self.self_checks.evaluate(now):
             yield from self._emit(effects, now)
             yield from self._publish_metadata(now)
-        if self.self_checks.finish_requests(now):  # a self-check that was asked for has its result
+        # Report a fault at once, and the result of a self-check that was asked for.  Other results can wait.
+        if self.self_checks.finish_requests(now) or effects:
             yield Snapshot.VIP_CHANGES
         queries = self.self_checks.choose_queries(self.own.interfaces.subnets, now)
         yield from self._update_packet_filter()  # first, or the filter would drop the replies

@@ -212,6 +212,15 @@ def test_a_user_who_asks_gets_a_new_result_unless_self_checks_are_off(interval: 
     assert has_result == (Snapshot.VIP_CHANGES in lan.effects) == bool(interval)
 
 
+def test_only_a_self_check_that_finds_a_fault_is_reported_at_once() -> None:
+    lan = Cluster(self_check_interval=5.0)
+    lan.run(20.0)
+    assert Snapshot.VIP_CHANGES not in lan.effects
+    lan.set_fault(lan.owner, Serving.UNHEARD)
+    lan.run(20.0)
+    assert Snapshot.VIP_CHANGES in lan.effects
+
+
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_a_user_waits_only_for_the_replies_unless_they_would_confirm_a_fault(is_silent: bool) -> None:
     lan = Cluster(self_check_interval=3600.0)
