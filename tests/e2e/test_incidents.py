@@ -19,6 +19,7 @@ from lab.host import run_directory
 from lab.host.process import entry_point
 from lab.node.kubelet import SYSTEM
 from lab.services import CATALOGUE, ServicePort
+from speaker.features.incidents.silences import MAX_DETECTION_TIME
 from tests.e2e.lab import remove_cluster
 from tests.tools.waiting import PATIENCE, eventually
 
@@ -68,6 +69,7 @@ def find_owner(cluster):
 
 def test_a_pause_and_a_reboot_are_recorded():
     with open_cluster(ClusterSettings(len(NODES), (WEB,))) as cluster:
+        time.sleep(MAX_DETECTION_TIME)  # just after its join, a witness gives only a bound for a begin
         owner, began = find_owner(cluster), time.time()
         cluster.lan.pause(owner, 4)
         ended = time.time()

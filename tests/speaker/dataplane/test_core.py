@@ -218,7 +218,9 @@ def test_only_a_self_check_that_finds_a_fault_is_reported_at_once() -> None:
     assert Snapshot.VIP_CHANGES not in lan.effects
     lan.set_fault(lan.owner, Serving.UNHEARD)
     lan.run(20.0)
-    assert Snapshot.VIP_CHANGES in lan.effects
+    found = next(at for at, effect in enumerate(lan.effects) if getattr(effect, "what", "") == "unanswered")
+    snapshots = [effect for effect in lan.effects[found:] if isinstance(effect, Snapshot)]
+    assert snapshots[:2] == [Snapshot.VIPS, Snapshot.VIP_CHANGES]
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
