@@ -178,6 +178,17 @@ class NodeSelection:
         return tuple(node for node, drained in self.draining.items() if not drained.isdisjoint(vips))
 
 
+def reduce_to_node_rules(ads: Sequence[L2Advertisement]) -> tuple[L2Advertisement, ...]:
+    """Return only what `select_nodes` reads.  Many clusters have an advertisement with the same rules for
+    each pool, and all of them can share one selection.
+    """
+    has_interfaces = any(ad.interfaces for ad in ads)  # then the names are part of the network ID
+    return tuple(
+        replace(ad, name=ad.name if has_interfaces else "", pools=(), pool_selectors=(), service_selectors=())
+        for ad in ads
+    )
+
+
 def select_nodes(
     ads: Sequence[L2Advertisement],
     nodes: Mapping[str, Node],

@@ -29,6 +29,7 @@ from crier.election.candidates import (
     find_nodes_allowed_by_endpoints,
     find_usable_endpoint_nodes,
     format_unique_addresses,
+    reduce_to_node_rules,
     select_nodes,
 )
 from crier.election.cluster_state import ClusterView, Configuration, parse_status_addresses
@@ -88,7 +89,7 @@ class L2Plan(msgspec.Struct, frozen=True, eq=False):
     """The Services, by `namespace/name`.  Omits Services of another loadBalancerClass.  It is the same
     object as in the plan before if only nodes have changed."""
     selections: tuple[NodeSelection, ...] = ()
-    """For each set of L2Advertisements, the nodes that it selects."""
+    """For each set of L2Advertisements, the nodes that it selects.  Sets with equal rules share one."""
     cordoned: frozenset[str] = frozenset()
     """The nodes that `--balance` avoids because they may go soon; none without planned moves."""
 
@@ -156,7 +157,7 @@ class L2Planner:
         self._nodes: Mapping[str, Node] = {}
         self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
         self._ads: dict[tuple[L2Advertisement, ...], int] = {}
-        """The sets of L2Advertisements that select Services, and their indexes in `_selections`."""
+        """The node rules of the L2Advertisements that select a Service, and their index in `_selections`."""
         self._selections: list[NodeSelection] = []
         self._groups: dict[tuple[int, Zones], int] = {}
         """For each index in `_selections` and the zones of the addresses, the index of the `NodeGroup`."""
@@ -319,7 +320,9 @@ class L2Planner:
         if not has_usable_endpoint(slices):
             objection = L2Objection.NO_ENDPOINT
         elif ads := self._configuration.advertisements(pool, service):
-            return self._plan_vips(service, slices, placed_on, tuple(dict.fromkeys(ips)), ads)
+            return self._plan_vips(
+                service, slices, placed_on, tuple(dict.fromkeys(ips)), reduce_to_node_rules(ads)
+            )
         else:
             objection = L2Objection.NO_ADVERTISEMENT
         # The Service gets no VIPs, but connection persistence and egress SNAT still use its addresses.  `ips`

@@ -22,6 +22,8 @@ from tests.speaker.controlplane.builders import (
     cordoned,
     endpoint,
     node,
+    on_node,
+    pool_object,
     service,
     slice_of,
     view,
@@ -111,3 +113,19 @@ def test_the_planner_lists_all_services_only_if_it_does_not_know_the_changes():
     services = Mock(wraps=second.services)
     planner.plan(replace(second, services=services))
     assert {call.args for call in services.mock_calls} == {("default/web",)}
+
+
+def test_advertisements_with_equal_rules_for_nodes_share_their_selection() -> None:
+    """A selection visits all nodes, so one for each pool would cost pools times nodes."""
+    rules = [{}, {}, {"nodeSelectors": on_node("b")}, {"interfaces": ["eth1"]}, {"interfaces": ["eth1"]}]
+    numbers = range(len(rules))
+    pools = [pool_object(f"p{each}", f"10.20.{each}.0/24") for each in numbers]
+    ads = [ad_object(f"p{each}", ipAddressPools=[f"p{each}"], **rules[each]) for each in numbers]
+    services = [service(f"s{each}", f"10.20.{each}.1") for each in numbers]
+    slices = [slice_of(f"s{each}", endpoint()) for each in numbers]
+    made = plan(
+        view(services, slices, map(node, "ab"), configuration(*ads, pools=pools)), "a", ServiceOptions()
+    )
+    assert len(made.selections) == 4
+    assert [len(vip.candidates) for vip in made.vips] == [2, 2, 1, 2, 2]
+    assert len({vip.network_id for vip in made.vips}) == 3, "peers of an older version know these IDs"
